@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use rumormill_core::Strategy;
+use rumormill_core::storage::Limits;
 use tokio::time::{Instant, sleep};
 
 use super::lossy::{Faults, Lossy};
@@ -41,23 +42,32 @@ impl Fleet {
     async fn start(size: u16, primary_mode: PrimaryMode) -> Self {
         let records = [("127.0.0.1:1".into(), vec![1])].into();
         let faults = Arc::new(Mutex::new(Faults { counts_packets: true, records, ..Faults::default() }));
-        let (network, clock) = (Network::default(), Clock::simulated(in_seconds(0)));
+        let network = Network::default();
         network.set_latency(Duration::from_millis(2));
+        let clock = Clock::simulated(in_seconds(0));
         let mut fleet = Self { nodes: Vec::new(), faults };
+
         for port in 1..=size {
-            let (name, mut config) = (name(port), small_config(&name(port)));
-            let core = &mut config.core;
-            (core.config.strategy, core.config.gossip_interval_ms) = (Strategy::Relay, Some(200));
-            (core.config.incarnation, core.feature_level) = (clock.wall_us(), 2);
-            let limits = core.limits.as_mut().unwrap();
-            (limits.nodes, limits.rows, limits.known_peers) = (128, 512, 128);
-            (config.clock, config.primary_mode) = (Clock::simulated(clock.wall_us()), primary_mode);
-            config.seeds = targets(&["n001"]).into_iter().filter(|_| port > 1).map(Seed::Node).collect();
+            let name = name(port);
+            let mut config = small_config(&name);
+            config.core.config.strategy = Strategy::Relay;
+            config.core.config.gossip_interval_ms = Some(200);
+            config.core.config.incarnation = clock.wall_us();
+            config.core.feature_level = 2;
+            config.core.limits =
+                config.core.limits.map(|limits| Limits { nodes: 128, rows: 512, known_peers: 128, ..limits });
+            config.clock = Clock::simulated(clock.wall_us());
+            config.primary_mode = primary_mode;
+            if port > 1 {
+                config.seeds = targets(&["n001"]).into_iter().map(Seed::Node).collect();
+            }
+
             let transport = Lossy::new(network.node(key(&name), port), &fleet.faults);
             fleet.nodes.push((port, Node::start(config, Identity::derived(SECRET, &name).unwrap(), transport)));
             // The nodes tick at different times.
             sleep(Duration::from_millis(17)).await;
         }
+
         fleet.heal().await;
         fleet
     }
@@ -127,6 +137,7 @@ impl Fleet {
         let started = Instant::now();
         self.faults().packets_sent.clear();
         sleep(KEEP_ALIVE).await;
+
         let max = self.faults().packets_sent.values().max().unwrap() / KEEP_ALIVE.as_secs();
         println!("{} nodes: an idle node sends at most {max} packets per second", self.nodes.len());
         assert!(max <= packets_per_second, "{max}");
@@ -157,11 +168,13 @@ impl Fleet {
             sleep(SECOND / 2).await;
         }
         assert_eq!(self.changed_links(started), [].into());
+
         // Now its reports arrive immediately, but it hears no answer.
         self.cut(|_, to| to == port);
         sleep(DETECTION).await;
         let changed = self.changed_links(started);
-        assert!(!changed.is_empty() && changed.iter().all(|(from, to)| *from == port || *to == port), "{changed:?}");
+        assert!(!changed.is_empty());
+        assert!(changed.iter().all(|(from, to)| *from == port || *to == port), "{changed:?}");
     }
 }
 
@@ -199,9 +212,13 @@ async fn a_starved_member_disconnects_no_healthy_ones() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow; the gate runs it"]
 async fn a_broken_link_is_noticed_only_by_its_ends() {
+    // The link is watched in a small cluster and between ring peers, but not in the last case.
     for (size, link, limit) in [(10, [2, 7], DETECTION), (SIZE, [2, 3], DETECTION), (SIZE, [2, 9], LINK_DETECTION)] {
-        let (fleet, started) = (Fleet::start(size, PrimaryMode::Off).await, Instant::now());
+        let fleet = Fleet::start(size, PrimaryMode::Off).await;
+        let started = Instant::now();
+
         let took = fleet.time_to_notice(|from, to| link.contains(&from) && link.contains(&to)).await;
+
         assert!(took <= limit, "{link:?} of {size}: {took:?}");
         assert_eq!(fleet.changed_links(started), [(link[0], link[1]), (link[1], link[0])].into());
     }
@@ -210,8 +227,11 @@ async fn a_broken_link_is_noticed_only_by_its_ends() {
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_is_noticed_by_a_node_that_missed_the_last_packet() {
     let mut fleet = Fleet::start(SIZE, PrimaryMode::Off).await;
+
     fleet.cut(|from, to| [from, to] == [2, 9] || [from, to] == [9, 2]);
-    fleet.nodes.remove(8).1.stop().await;
+    let (_, ninth) = fleet.nodes.remove(8);
+    ninth.stop().await;
+
     let took = fleet.until(Fleet::knows_the_network).await;
     assert!(took <= DETECTION, "{took:?}");
 }
@@ -231,6 +251,8 @@ impl Fleet {
     async fn failover(size: u16, followers: u16) -> Duration {
         let fleet = Self::start(size, PrimaryMode::Majority).await;
         let old = fleet.primary(|_| true).unwrap();
+
+        // The followers are the next nodes on the ring.
         let is_lost = |port| (port + size - old) % size <= followers;
         fleet.cut(|from, to| is_lost(from) != is_lost(to));
         let took = fleet.until(|fleet| fleet.primary(|port| !is_lost(port)).is_some_and(|new| new != old)).await;
@@ -242,7 +264,8 @@ impl Fleet {
 /// In a small cluster all links are watched. The margin is one tick, because the nodes' phases differ.
 #[cfg(feature = "redis")]
 async fn assert_fails_over_like_a_small_cluster(size: u16, followers: u16) {
-    let (small, large) = (Fleet::failover(9, followers.min(3)).await, Fleet::failover(size, followers).await);
+    let small = Fleet::failover(9, followers.min(3)).await;
+    let large = Fleet::failover(size, followers).await;
     assert!(large <= small + SECOND / 4 && large <= DETECTION, "{large:?} against {small:?}");
 }
 

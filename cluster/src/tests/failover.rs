@@ -8,13 +8,27 @@ use rumormill_core::Strategy;
 use rumormill_core::typed::Key;
 use tokio::task::JoinHandle;
 
-use super::world::{NAMES, STEPS_PER_SECOND, World};
+use super::world::{Disks, NAMES, STEPS_PER_SECOND, World};
 use crate::config::address::Seed;
 use crate::replica::{Op, Restored};
 use crate::status::NotReady;
 use crate::supervisor::Shutdown;
 use crate::test_support::log::Log;
 use crate::test_support::seeds::seeds;
+
+/// Any four consecutive seeds cover all combinations of this and [`size_for`].
+fn disks_for(seed: u64) -> Disks {
+    if seed % 4 < 2 { Disks::On } else { Disks::Off }
+}
+
+fn size_for(seed: u64) -> usize {
+    if seed.is_multiple_of(2) { 3 } else { 5 }
+}
+
+/// The command that adds the numbers below `len` to a set.
+fn add_numbers(key: &str, len: usize) -> String {
+    (0..len).fold(format!("SADD {key}"), |line, number| line + &format!(" {number}"))
+}
 
 impl World {
     /// Starts `size` of five nodes. The first three are the seeds, and unreachable members are evicted.
@@ -27,13 +41,21 @@ impl World {
         self
     }
 
-    /// Writes as HTTP clients do, which wait only for their node.
+    /// Makes the first increment of the key `n`, and checks that `n1` is the primary.
+    #[track_caller]
+    fn expect_first_node_to_serve(&mut self) {
+        assert_eq!(self.ask(0, "INCR n"), ":1");
+        assert_eq!(self.primaries(), [0]);
+    }
+
+    /// Writes as HTTP clients do, which wait only for their node, until `count` writes are queued.
     fn write_pages(&mut self, at: usize, count: usize) {
         let commands = self.node(at).handle.0.commands.clone();
-        for _ in commands.max_capacity() - commands.capacity()..count {
+        let queued = commands.max_capacity() - commands.capacity();
+        for _ in queued..count {
             let key = Key::new(0, self.below(1_000).to_string().as_bytes()).into_owned();
             let value = Restored::String(vec![b'x'; 4_000]);
-            drop(self.node(at).handle.try_submit(Op::Restore { key, value, ttl_ms: None }));
+            self.submit(at, Op::Restore { key, value, ttl_ms: None });
         }
     }
 
@@ -47,26 +69,39 @@ impl World {
         self.until(30, |world| world.processes[at].is_none());
     }
 
+    /// Crashes a node, and deletes its data directory.
     fn wipe(&mut self, at: usize) {
         self.crash(at);
-        let _ = self.folder.as_ref().map(|folder| std::fs::remove_dir_all(folder.join(NAMES[at])));
+        if let Some(folder) = &self.folder {
+            let _ = std::fs::remove_dir_all(folder.join(NAMES[at]));
+        }
     }
 
+    /// Injects a random fault, or repairs some. `size` is the number of nodes that should be running.
+    ///
     /// A node loses its storage only while all others are voters, which is the condition of the guarantee.
     fn disturb(&mut self, size: &mut usize) {
-        let (at, other, links) = (self.below(*size), self.below(*size), self.below(1 << 25));
-        let at = self.primaries().first().copied().filter(|_| self.below(3) > 0).unwrap_or(at);
+        let random_node = self.below(*size);
+        let other = self.below(*size);
+        // One bit for each direction between the five nodes.
+        let links = self.below(1 << 25);
+        // Two thirds of the faults hit a primary, if there is one.
+        let hits_primary = !self.primaries().is_empty() && self.below(3) > 0;
+        let at = if hits_primary { self.primaries()[0] } else { random_node };
         let may_lose = self.is_settled() && self.processes.iter().flatten().count() == *size;
+
         let fault = self.below(14);
         tracing::info!(self.step, fault, at, other, may_lose);
         match fault {
             0 | 1 if self.folder.is_some() => self.crash(at),
             0..=2 if may_lose => self.wipe(at),
             3 => self.pause(at),
+            // A partition, a node that cannot send, one that cannot receive, and arbitrary broken directions.
             4 => self.block(|from, to| [at, other].contains(&from) != [at, other].contains(&to)),
             5 => self.block(|from, _| from == at),
             6 => self.block(|_, to| to == at),
             7 => self.block(|from, to| [at, other].contains(&from) && links >> (5 * from + to) & 1 == 1),
+            // The cluster shrinks or grows.
             8 if may_lose && *size > 3 => {
                 *size -= 1;
                 self.terminate(*size);
@@ -75,11 +110,12 @@ impl World {
                 self.revive(*size);
                 *size += 1;
             }
-            10 => (0..*size).for_each(|at| self.revive(at)),
+            10 => self.revive_first(*size),
             _ => self.heal(*size),
         }
     }
 
+    /// Restores the network, starts the first `size` nodes, and resumes all that are paused.
     fn heal(&mut self, size: usize) {
         self.block(|_, _| false);
         for at in 0..self.processes.len() {
@@ -93,11 +129,15 @@ impl World {
 /// One client per node, and the replies that they received.
 #[derive(Default)]
 struct Clients {
+    /// The command that each client is waiting for.
     pending: [Option<(String, JoinHandle<String>)>; NAMES.len()],
     /// The first lock that is not known to be taken.
     next_lock: usize,
+    /// The holder of each lock that was granted.
     holders: BTreeMap<String, String>,
+    /// The replies to `INCR`.
     numbers: BTreeSet<String>,
+    /// The members whose `SADD` was acknowledged.
     members: BTreeSet<String>,
 }
 
@@ -108,6 +148,8 @@ impl Clients {
             if let Some((command, reply)) = self.pending[at].take_if(|(_, reply)| reply.is_finished()) {
                 self.record(&command, reply.now_or_never().unwrap().unwrap_or_default());
             }
+
+            // An idle client sends a command in one of four steps. Some try a lock that was taken recently.
             let command = match world.below(16) {
                 _ if self.pending[at].is_some() => continue,
                 0 => format!("SET {} {at}-{} NX", self.next_lock, world.step),
@@ -124,11 +166,18 @@ impl Clients {
         match command.split(' ').collect::<Vec<_>>()[..] {
             ["SET", lock, holder, _] if reply == "+OK" || reply == "$-1" => {
                 self.next_lock = self.next_lock.max(lock.parse::<usize>().unwrap() + 1);
-                let is_double = reply == "+OK" && self.holders.insert(lock.into(), holder.into()).is_some();
-                assert!(!is_double, "lock {lock} was granted twice");
+                if reply == "+OK" {
+                    let earlier_holder = self.holders.insert(lock.into(), holder.into());
+                    assert!(earlier_holder.is_none(), "lock {lock} was granted twice");
+                }
             }
-            ["INCR", _] if reply.starts_with(':') => assert!(self.numbers.insert(reply), "numbers should be unique"),
-            ["SADD", _, member] if reply.starts_with(':') => drop(self.members.insert(member.into())),
+            ["INCR", _] if reply.starts_with(':') => {
+                let is_new = self.numbers.insert(reply);
+                assert!(is_new, "numbers should be unique");
+            }
+            ["SADD", _, member] if reply.starts_with(':') => {
+                self.members.insert(member.into());
+            }
             _ => {}
         }
     }
@@ -137,11 +186,18 @@ impl Clients {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn no_acknowledged_write_is_lost_in_random_faults() {
+    const CLOCK_OFFSETS_S: [i64; 7] = [0, 0, 20, -20, 50, 3_600, -3_600];
     for seed in seeds(2) {
-        let (_log, mut size) = (Log::capture(), if seed % 2 == 0 { 3 } else { 5 });
-        let (mut world, mut clients) = (World::new(5, seed % 4 < 2, seed), Clients::default());
-        world.clock_offsets_s = [(); 5].map(|()| [0, 0, 20, -20, 50, 3_600, -3_600][world.below(7)]);
+        let _log = Log::capture();
+        let mut size = size_for(seed);
+        let mut clients = Clients::default();
+        let mut world = World::new(5, disks_for(seed), seed);
+        for at in 0..NAMES.len() {
+            world.clock_offsets_s[at] = CLOCK_OFFSETS_S[world.below(CLOCK_OFFSETS_S.len())];
+        }
         let mut world = world.start(size);
+
+        // The clients run for 1 to 9 s between two faults, and check each reply.
         for _ in 0..12 {
             for _ in 0..20 + world.below(160) {
                 clients.step(&mut world);
@@ -151,16 +207,17 @@ fn no_acknowledged_write_is_lost_in_random_faults() {
         }
         world.heal(size);
         world.run(5);
-        world.restart([]);
+        world.settle();
+
         let members: BTreeSet<_> = world.ask(0, "SMEMBERS set").split(' ').map(String::from).collect();
         assert!(members.is_superset(&clients.members), "every acknowledged member should be in the set");
+
+        // The counter repeats no number, and each lock still has its holder.
         clients.record("INCR number", world.ask(0, "INCR number"));
         clients.record("SET 999999 last NX", world.ask(0, "SET 999999 last NX"));
         let (locks, holders): (Vec<_>, Vec<_>) = clients.holders.into_iter().unzip();
-        assert_eq!(
-            world.ask(0, &format!("MGET {}", locks.join(" "))),
-            format!("*{} {}", locks.len(), holders.join(" "))
-        );
+        let found = world.ask(0, &format!("MGET {}", locks.join(" ")));
+        assert_eq!(found, format!("*{} {}", locks.len(), holders.join(" ")));
     }
 }
 
@@ -168,30 +225,41 @@ fn no_acknowledged_write_is_lost_in_random_faults() {
 #[ignore = "slow; the gate runs it"]
 fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one() {
     for seed in seeds(4) {
-        let (_log, size) = (Log::capture(), if seed % 2 == 0 { 3 } else { 5 });
-        let mut world = World::new(size, seed % 4 < 2, seed);
+        let _log = Log::capture();
+        let size = size_for(seed);
+        let mut world = World::new(size, disks_for(seed), seed);
         world.configure = |config| config.core.config.strategy = Strategy::Relay;
         world.restart(0..size);
-        let add = |key: &str, len: usize| (0..len).fold(format!("SADD {key}"), |line, at| line + &format!(" {at}"));
-        let (mut old, mut outcomes) = (world.ask(0, &add("set", 100)), BTreeSet::new());
-        // A full message takes more than a step, so some crash follows each one.
+        // Each version of the set has its own size. `old` and `new` are replies to `SCARD`.
+        let mut old = world.ask(0, &add_numbers("set", 100));
+        let mut outcomes = BTreeSet::new();
+
+        // The primary crashes one step later each time. A full message takes more than a step, so some crash follows
+        // each one.
         for steps in 1.. {
-            let (primary, len) = (world.primaries()[0], 4_500 + steps);
-            let (new, mut command) = (format!(":{len}"), format!("MULTI\nDEL set\n{}\nEXEC", add("set", len)));
-            if world.below(2) == 0 {
-                assert_eq!(world.ask(primary, &format!("DEL next\n{}", add("next", len))), new);
-                command = "RENAME next set".into();
-            }
+            let primary = world.primaries()[0];
+            let len = 4_500 + steps;
+            let new = format!(":{len}");
+            let command = if world.below(2) == 0 {
+                assert_eq!(world.ask(primary, &format!("DEL next\n{}", add_numbers("next", len))), new);
+                "RENAME next set".into()
+            } else {
+                format!("MULTI\nDEL set\n{}\nEXEC", add_numbers("set", len))
+            };
             world.run(1);
+
+            // The followers receive the transaction at different speeds.
             for (at, name) in NAMES.iter().enumerate() {
                 let bandwidth = if at == primary { 900_000 } else { 500_000 + world.below(400_000) as u64 };
                 world.cluster.network.set_bandwidth(super::key(name), bandwidth);
             }
             let reply = world.send(primary, &command).unwrap();
-            (0..steps).for_each(|_| world.advance());
+            world.advance_by(steps as u64);
             let is_acknowledged = reply.is_finished();
             world.crash(primary);
             world.until(20, |world| !world.primaries().is_empty());
+
+            // Once the new set has been read, the old one must not return. The result is whether it has been read.
             let successor = world.primaries()[0];
             let mut check = |world: &mut World| {
                 let found = world.ask(successor, "SCARD set");
@@ -199,14 +267,20 @@ fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one
                 old = found;
                 old == new
             };
-            outcomes.extend((0..10).map(|_| check(&mut world)));
+            for _ in 0..10 {
+                let is_new = check(&mut world);
+                outcomes.insert(is_new);
+            }
             if is_acknowledged {
                 break;
             }
+
             // The former primary may deliver the transaction from its disk.
             world.revive(primary);
-            (0..30).for_each(|_| _ = check(&mut world));
-            world.restart([]);
+            for _ in 0..30 {
+                check(&mut world);
+            }
+            world.settle();
             world.run(2);
             check(&mut world);
         }
@@ -216,40 +290,53 @@ fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one
 
 #[test]
 fn a_primary_keeps_its_term_while_a_large_transaction_is_merged() {
-    let mut world = World::new(3, false, 0);
+    let mut world = World::new(3, Disks::Off, 0);
     world.configure = |config| config.core.config.strategy = Strategy::Relay;
     world.restart(0..3);
-    assert_eq!((world.ask(0, "INCR n"), world.primaries()), (":1".into(), vec![0]));
-    let reply =
-        world.send(0, &(0..30_000).fold("SADD set".into(), |line: String, at| line + &format!(" {at}"))).unwrap();
-    // Merging takes no simulated time, so the answers are delayed instead.
+    world.expect_first_node_to_serve();
+
+    // Merging takes no simulated time, so the answers are delayed instead, for longer than the usual 4 s. Renewing the
+    // block keeps the connections open.
+    let reply = world.send(0, &add_numbers("set", 30_000)).unwrap();
     for _ in 0..5 {
         world.block(|_, to| to == 0);
         world.run(1);
     }
     world.heal(3);
+
     world.until(5, |_| reply.is_finished());
     assert_eq!(reply.now_or_never().unwrap().unwrap(), ":30000");
 }
 
 #[test]
 fn a_slow_follower_becomes_unready_and_slows_writers_only_if_it_is_needed() {
-    let mut world = World::new(3, false, 0);
+    let mut world = World::new(3, Disks::Off, 0);
     world.configure = |config| config.core.config.strategy = Strategy::Relay;
     world.restart(0..3);
-    assert_eq!((world.ask(0, "INCR n"), world.primaries()), (":1".into(), vec![0]));
-    let is_throttled = |world: &mut World| {
-        (0..20 * STEPS_PER_SECOND).any(|_| {
+    world.expect_first_node_to_serve();
+    // Writes for up to 20 s, and returns whether the primary has slowed its writers down.
+    let write_until_throttled = |world: &mut World| {
+        for _ in 0..20 * STEPS_PER_SECOND {
             world.write_pages(0, 3);
             world.advance();
-            world.node(0).handle.status().replica().throttled_by.is_some()
-        })
+            if world.node(0).handle.status().replica().throttled_by.is_some() {
+                return true;
+            }
+        }
+        false
     };
+
+    // n1 and n2 are a quorum without the slow n3.
     world.cluster.network.set_bandwidth(super::key("n3"), 50_000);
-    assert!(!is_throttled(&mut world));
-    assert_eq!(([0, 1, 2].map(|at| world.is_ready(at)), world.ask(0, "INCR n")), ([true, true, false], ":2".into()));
+    let is_throttled = write_until_throttled(&mut world);
+    assert!(!is_throttled);
+    assert_eq!([0, 1, 2].map(|at| world.is_ready(at)), [true, true, false]);
+    assert_eq!(world.ask(0, "INCR n"), ":2");
+
     world.crash(1);
-    assert!(is_throttled(&mut world));
+    let is_throttled = write_until_throttled(&mut world);
+    assert!(is_throttled);
+
     world.cluster.network.set_bandwidth(super::key("n3"), 10_000_000);
     world.until(30, |world| world.is_ready(2));
     assert_eq!(world.ask(2, "INCR n"), ":3");
@@ -257,31 +344,45 @@ fn a_slow_follower_becomes_unready_and_slows_writers_only_if_it_is_needed() {
 
 #[test]
 fn a_late_write_of_a_former_primary_loses_whatever_the_clocks_show() {
+    // In both cases the first primary's clock is ahead of its successor's.
     for offsets_s in [[50, 0, 0, 0, 0], [0, -3_600, 0, 0, 0]] {
-        let mut world = World::new(5, false, 0);
+        let mut world = World::new(5, Disks::Off, 0);
         world.clock_offsets_s = offsets_s;
         let mut world = world.start(3);
-        assert_eq!((world.ask(0, "INCR n"), world.primaries()), (":1".into(), vec![0]));
+        world.expect_first_node_to_serve();
+
+        // The isolated primary executes a write that it cannot get confirmed.
         world.block(|from, to| from == 0 || to == 0);
         world.send(0, "SET lock old NX");
         world.until(5, |world| world.primaries() == [1]);
         assert_eq!(world.ask(1, "SET lock new NX"), "+OK");
+
         world.heal(3);
-        world.restart([]);
+        world.settle();
         world.run(3);
-        assert_eq!((world.ask(0, "GET lock"), world.primaries()), ("new".into(), vec![1]));
+        assert_eq!(world.ask(0, "GET lock"), "new");
+        assert_eq!(world.primaries(), [1]);
     }
 }
 
 #[test]
 fn other_writers_that_saturate_the_network_do_not_starve_confirmations() {
-    let mut world = World::new(5, false, 0).start(3);
-    assert_eq!((world.ask(0, "INCR n"), world.primaries()), (":1".into(), vec![0]));
-    NAMES.iter().for_each(|name| world.cluster.network.set_bandwidth(super::key(name), 200_000));
-    // The term can end while gossip waits to repeat a message that a full queue has dropped.
-    let (mut pending, start) = (None::<JoinHandle<String>>, world.step);
-    while pending.take_if(|it| it.is_finished()).is_none_or(|it| it.now_or_never().unwrap().unwrap() != "+OK") {
+    let mut world = World::new(5, Disks::Off, 0).start(3);
+    world.expect_first_node_to_serve();
+    world.set_all_bandwidths(200_000);
+
+    // The term can end while gossip waits to repeat a message that a full queue has dropped, so the client retries.
+    let start = world.step;
+    let mut pending: Option<JoinHandle<String>> = None;
+    loop {
+        if let Some(finished) = pending.take_if(|reply| reply.is_finished())
+            && finished.now_or_never().unwrap().unwrap() == "+OK"
+        {
+            break;
+        }
         assert!(world.step < start + 30 * STEPS_PER_SECOND, "a write should be confirmed within 30 s");
+
+        // The other writers have two seconds to fill the queues.
         if pending.is_none() && world.step > start + 2 * STEPS_PER_SECOND {
             pending = world.send(0, "SET n 2");
         }
@@ -293,34 +394,51 @@ fn other_writers_that_saturate_the_network_do_not_starve_confirmations() {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_torn_candidate_fetches_a_write_from_a_restarted_holder() {
-    let (_log, mut world) = (Log::capture(), World::new(5, true, 0).start(3));
-    assert_eq!((world.ask(0, "SET lock first"), world.primaries()), ("+OK".into(), vec![0]));
+    let _log = Log::capture();
+    let mut world = World::new(5, Disks::On, 0).start(3);
+    assert_eq!(world.ask(0, "SET lock first"), "+OK");
+    assert_eq!(world.primaries(), [0]);
     world.run(1);
+
+    // n2 misses the following writes, which n3 confirms.
     world.block(|from, to| from == 1 || to == 1);
     world.run(5);
     // Each of these values takes longer to repair than an inquiry waits at first.
-    let keys = || 'a'..='b';
-    keys().for_each(|key| drop(world.ask(0, &format!("SETRANGE {key} 200000 x"))));
-    assert_eq!([world.ask(0, "SET name ada"), world.ask(0, "DEL lock")], ["+OK", ":1"]);
+    for key in ["a", "b"] {
+        world.ask(0, &format!("SETRANGE {key} 200000 x"));
+    }
+    assert_eq!(world.ask(0, "SET name ada"), "+OK");
+    assert_eq!(world.ask(0, "DEL lock"), ":1");
+
+    // The primary supersedes them all, behind a backlog of pages. No other member receives that.
     world.cluster.network.set_bandwidth(super::key("n3"), 0);
     world.write_pages(0, 200);
     world.advance();
-    world.send(0, &keys().fold("MSET name bob lock second".into(), |line: String, key| format!("{line} {key} 1")));
+    world.send(0, "MSET name bob lock second a 1 b 1");
     world.run(1);
     world.crash(2);
-    NAMES.iter().for_each(|name| world.cluster.network.set_bandwidth(super::key(name), 50_000));
+
+    // The primary crashes while n2 is catching up. n2 has skipped the confirmed writes, and is missing their successors.
+    world.set_all_bandwidths(50_000);
     let sent = world.cluster.network.sent_bytes();
     world.block(|_, _| false);
     world.until(30, |world| world.cluster.network.sent_bytes() > sent + 100_000);
     world.crash(0);
+
+    // n3 has the confirmed writes, but a draining node is not eligible, so n2 has to fetch them.
     world.revive(2);
     world.node(2).supervisor.drain();
     for _ in 0..240 * STEPS_PER_SECOND {
         if let [primary] = world.primaries()[..] {
-            return assert_eq!((primary, world.ask(primary, "MGET name lock")), (1, "*2 ada $-1".into()));
+            assert_eq!(primary, 1);
+            assert_eq!(world.ask(primary, "MGET name lock"), "*2 ada $-1");
+            return;
         }
+
         // This keeps the digests apart.
-        (1..3).for_each(|at| drop(world.node(at).handle.try_submit(Op::Add { delta: 1 })));
+        for at in [1, 2] {
+            world.submit(at, Op::Add { delta: 1 });
+        }
         world.advance();
     }
     panic!("a primary should have been elected");
@@ -329,45 +447,62 @@ fn a_torn_candidate_fetches_a_write_from_a_restarted_holder() {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn restarts_and_scaling_need_no_operator() {
-    for has_disks in [false, true] {
-        let (_log, mut world, mut count) = (Log::capture(), World::new(5, has_disks, 0).start(3), 0);
-        let mut count = |world: &mut World, at| {
+    for disks in [Disks::Off, Disks::On] {
+        let _log = Log::capture();
+        let mut world = World::new(5, disks, 0).start(3);
+        let mut count = 0;
+        let mut increment = |world: &mut World, at| {
             count += 1;
             assert_eq!(world.ask(at, "INCR n"), format!(":{count}"));
         };
-        // The next node stops as soon as the previous one is ready.
-        for (at, crashes) in [(0, false), (1, false), (2, false), (2, true), (1, true), (0, true)] {
-            if crashes {
-                world.crash(at);
-            } else {
-                world.stop(at);
+
+        // Two rolling restarts. The next node stops as soon as the previous one is ready.
+        let mut restart_in_turn = |world: &mut World, order: [usize; 3], stop: fn(&mut World, usize)| {
+            for at in order {
+                stop(world, at);
+                increment(world, (at + 1) % 3);
+                world.revive(at);
+                world.until(30, |world| world.is_ready(at));
             }
-            count(&mut world, (at + 1) % 3);
-            world.revive(at);
-            world.until(30, |world| world.is_ready(at));
-        }
+        };
+        restart_in_turn(&mut world, [0, 1, 2], World::stop);
+        restart_in_turn(&mut world, [2, 1, 0], World::crash);
+
+        // The cluster grows to five nodes, and shrinks again.
         world.restart(3..5);
-        count(&mut world, 4);
-        [4, 3].into_iter().for_each(|at| world.stop(at));
+        increment(&mut world, 4);
+        world.stop(4);
+        world.stop(3);
         world.until(3, World::is_settled);
-        [0, 1].into_iter().for_each(|at| world.crash(at));
+
+        // A majority crashes.
+        world.crash(0);
+        world.crash(1);
         world.restart(0..2);
-        count(&mut world, 0);
-        (0..3).for_each(|at| world.crash(at));
+        increment(&mut world, 0);
+
+        // All nodes crash, which only disks survive.
+        for at in 0..3 {
+            world.crash(at);
+        }
         world.restart(0..3);
-        assert_eq!(world.ask(0, "GET n"), if has_disks { "8" } else { "$-1" });
+        let expected = if disks == Disks::On { count.to_string() } else { "$-1".into() };
+        assert_eq!(world.ask(0, "GET n"), expected);
     }
 }
 
 #[test]
 fn a_single_node_restarts_grows_and_is_left_alone_without_an_operator() {
-    for has_disks in [false, true] {
-        let (_log, mut world) = (Log::capture(), World::new(2, has_disks, 0));
+    for disks in [Disks::Off, Disks::On] {
+        let _log = Log::capture();
+        let mut world = World::new(2, disks, 0);
         world.configure = |config| config.seeds.truncate(1);
         world.restart([0]);
+
         world.crash(0);
         world.restart([0]);
         assert_eq!(world.ask(0, "INCR n"), ":1");
+
         world.restart([1]);
         world.node(0).supervisor.shut_down(Shutdown::Leave);
         world.until(30, |world| world.processes[0].is_none());
@@ -377,72 +512,99 @@ fn a_single_node_restarts_grows_and_is_left_alone_without_an_operator() {
 
 #[test]
 fn nodes_that_start_in_order_become_ready_before_there_is_a_quorum() {
-    let mut world = World::new(5, true, 0).start(3);
+    let mut world = World::new(5, Disks::On, 0).start(3);
     assert_eq!(world.ask(0, "INCR n"), ":1");
-    (0..3).for_each(|at| world.crash(at));
+
+    for at in 0..3 {
+        world.crash(at);
+    }
     world.wipe(1);
+
+    // n2 has lost its storage, so n1 and n2 are no quorum.
     for at in 0..3 {
         assert_eq!(world.primaries(), [0; 0]);
         world.revive(at);
         world.until(45, |world| world.is_ready(at));
     }
-    world.restart([]);
+
+    world.settle();
     assert_eq!(world.ask(0, "INCR n"), ":2");
 }
 
 #[test]
 fn a_lost_majority_is_replaced_only_when_an_operator_removes_it() {
-    let (log, mut world) = (Log::capture(), World::new(5, true, 0).start(3));
+    let log = Log::capture();
+    let mut world = World::new(5, Disks::On, 0).start(3);
     assert_eq!(world.ask(0, "INCR n"), ":1");
-    [1, 2].into_iter().for_each(|at| world.stop(at));
+
+    // Eviction removes the members, but they remain voters.
+    world.stop(1);
+    world.stop(2);
     world.until(60, |world| world.node(0).members() == ["n1"]);
     world.run(2);
     assert!(world.ask(0, "INCR n").starts_with("-LOADING"));
     assert_eq!(log.count("the voters n2, n3. If they are permanently gone, run `rumormill-net ctl remove NAME`"), 1);
-    drop(world.node(0).handle.try_submit(Op::Expel { name: "n2".into() }));
+
+    world.submit(0, Op::Expel { name: "n2".into() });
     world.until(2, World::is_settled);
-    assert_eq!((world.ask(0, "INCR n"), log.count("writes may be missing")), (":2".into(), 1));
+    assert_eq!(world.ask(0, "INCR n"), ":2");
+    assert_eq!(log.count("writes may be missing"), 1);
 }
 
 #[test]
 fn an_empty_node_does_not_found_while_most_of_its_seeds_are_silent() {
-    let mut world = World::new(3, false, 0);
-    world.configure = |it| it.seeds = (1..=3).map(|port| Seed::Host(format!("127.0.0.1:{port}").into())).collect();
+    let mut world = World::new(3, Disks::Off, 0);
+    world.configure =
+        |config| config.seeds = (1..=3).map(|port| Seed::Host(format!("127.0.0.1:{port}").into())).collect();
+
     world.revive(0);
     world.until(40, |world| world.is_ready(0));
     assert!(world.ask(0, "SET lock a NX").starts_with("-LOADING"));
+
+    // With two of the three seeds, a primary is elected.
     world.restart([1]);
 }
 
 #[test]
 fn a_primary_whose_disk_makes_no_progress_is_replaced_and_not_ready() {
-    let mut world = World::new(5, true, 0).start(3);
+    let mut world = World::new(5, Disks::On, 0).start(3);
     let old = world.primaries()[0];
+
+    // A directory in place of the file makes each attempt to save the record fail.
     let file = world.folder.as_ref().unwrap().join(NAMES[old]).join("voter.1");
-    std::fs::remove_file(&file).and_then(|()| std::fs::create_dir(&file)).unwrap();
+    std::fs::remove_file(&file).unwrap();
+    std::fs::create_dir(&file).unwrap();
+
     world.until(10, |world| world.primaries().iter().any(|at| *at != old));
     assert!(matches!(world.node(old).handle.status().readiness(), Err(NotReady::NotVoting(_))));
     assert_eq!(world.ask((old + 1) % 3, "INCR n"), ":1");
+
     std::fs::remove_dir(file).unwrap();
-    world.restart([]);
+    world.settle();
 }
 
 #[test]
 fn overfull_stores_elect_a_primary_that_only_deletes() {
-    let (_log, mut world) = (Log::capture(), World::new(3, false, 0));
-    world.configure = |config| config.core.limits.iter_mut().for_each(|limits| limits.keys = 100);
+    let _log = Log::capture();
+    let mut world = World::new(3, Disks::Off, 0);
+    world.configure = |config| config.core.limits.as_mut().unwrap().keys = 100;
     world.restart(0..3);
     assert_eq!(world.ask(0, "SET a 1"), "+OK");
+
+    // Each isolated node accepts 80 keys, which together exceed the limit of 100.
     world.block(|_, _| true);
     world.run(5);
     for number in 0..240 {
         let key = Key::new(0, number.to_string().as_bytes()).into_owned();
-        drop(world.node(number % 3).handle.try_submit(Op::SetInteger { key, value: 1, ttl_ms: None }));
+        world.submit(number % 3, Op::SetInteger { key, value: 1, ttl_ms: None });
     }
     world.heal(3);
     world.until(40, World::is_settled);
+
     assert!(world.ask(0, "GETDEL a").starts_with("-OOM"));
     assert_eq!(world.ask(0, "DEL a"), ":1");
+
+    // Each flush frees space for keys of the other nodes, which the next one deletes.
     for _ in 0..20 {
         assert_eq!(world.ask(0, "FLUSHDB"), "+OK");
         world.run(5);

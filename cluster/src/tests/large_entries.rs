@@ -11,6 +11,7 @@ use super::{Node, SECRET, in_seconds, until};
 use crate::config::Config;
 use crate::config::address::{Seed, Target};
 use crate::identity::Identity;
+use crate::replica::MALFORMED_REQUEST;
 use crate::supervisor::Supervisor;
 use crate::transport::quic::Quic;
 
@@ -26,9 +27,12 @@ fn start(name: &str, seeds: Vec<Target>, disk: Disk) -> (Node, Target) {
         ..Default::default()
     });
     options.limits = Some(Limits { keys: 100, values: 16, ..Heap::LIMITS });
-    (options.feature_level, options.adaptive_interval) = (1, true);
+    options.feature_level = 1;
+    options.adaptive_interval = true;
     let config = Config { seeds: seeds.into_iter().map(Seed::Node).collect(), disk, ..Config::new(name, options) };
-    let (identity, counts) = (Identity::derived(SECRET, name).unwrap(), Arc::clone(&config.counts));
+
+    let identity = Identity::derived(SECRET, name).unwrap();
+    let counts = Arc::clone(&config.counts);
     let quic = Quic::bind(identity.own(), &[([127, 0, 0, 1], 0).into()], MESSAGE_BYTES, Arc::clone(&counts)).unwrap();
     let target = Target { name: name.into(), host: Some(quic.listens_at()[0].to_string().into()) };
     let supervisor =
@@ -40,6 +44,7 @@ fn value(key: i64) -> String {
     key.to_string().repeat(BASE64_BYTES)
 }
 
+/// How many of the eight large values a node stores intact.
 async fn large_values(node: &Node) -> usize {
     let count = node.handle.query(|member, _| {
         let stored = |key| member.store().map.get(Value::Int(key)).map(|(stored, _)| stored);
@@ -56,6 +61,8 @@ async fn an_8_mib_transaction_is_recovered_and_sent_over_quic() {
     assert_eq!(one.handle.status().stored_text_bytes(), 256);
     assert_eq!(one.ask(write("before", 256)).await["type"], "write_ok");
     until("level 1", async || one.handle.status().stored_text_bytes() == LARGE_TEXT_BYTES).await;
+
+    // From level 1 on the store accepts large values, while the limit for clients stays.
     let staged = one.handle.query(|member, now| {
         (0..8).try_for_each(|key| {
             member.update(now, Change::Write { key: Value::Int(key), value: Value::Text(&value(key)) }).map(drop)
@@ -63,14 +70,17 @@ async fn an_8_mib_transaction_is_recovered_and_sent_over_quic() {
     });
     assert_eq!(staged.await, Ok(Ok(())));
     assert_eq!(one.ask(write("after", 256)).await["type"], "write_ok");
-    assert_eq!(one.ask(write("after", 257)).await["code"], 12);
+    assert_eq!(one.ask(write("after", 257)).await["code"], MALFORMED_REQUEST);
     one.stop().await;
 
     let (one, seed) = start("n1", Vec::new(), Disk::new(Some(folder.clone())));
     assert_eq!(large_values(&one).await, 8);
+
+    // The keys are the eight large ones, `before` and `after`.
     let (two, _) = start("n2", vec![seed], Disk::new(None));
     until("n2 has all keys", async || two.handle.query(|member, _| member.store().map.len()).await == Ok(10)).await;
     assert_eq!(large_values(&two).await, 8);
+
     one.stop().await;
     std::fs::remove_dir_all(folder).unwrap();
 }

@@ -3,7 +3,7 @@
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde_json::json;
 
-use super::world::{NAMES, World};
+use super::world::{Disks, NAMES, World};
 use crate::error::Error;
 use crate::protocol::ballot::PrimaryMode;
 use crate::replica::Op;
@@ -12,7 +12,7 @@ use crate::test_support::log::Log;
 
 impl World {
     fn with_voters(size: usize) -> Self {
-        let mut world = Self::new(size, false, 0);
+        let mut world = Self::new(size, Disks::Off, 0);
         world.configure = |config| config.core.config.strategy = rumormill_core::Strategy::Relay;
         world.restart(0..size);
         assert_eq!(world.ask(0, "SET a 1"), "+OK");
@@ -43,7 +43,10 @@ impl World {
     /// Shuts nodes down together, as `Node::leave` does, and returns their results.
     fn shut_down(&mut self, nodes: &[usize]) -> Vec<Result<(), Error>> {
         let statuses: Vec<_> = nodes.iter().map(|at| self.node(*at).handle.status().clone()).collect();
-        nodes.iter().for_each(|at| self.node(*at).supervisor.shut_down(Shutdown::Leave));
+        for at in nodes {
+            self.node(*at).supervisor.shut_down(Shutdown::Leave);
+        }
+
         self.until(10, |world| nodes.iter().all(|at| world.processes[*at].is_none()));
         statuses.iter().map(|status| status.process().outcome.clone().unwrap()).collect()
     }
@@ -59,15 +62,18 @@ fn a_voter_leaves_beside_a_failed_member_only_if_a_quorum_remains() {
         world.pause(size - 1);
         world.run(seconds);
 
+        // Only three of five voters are a quorum without both. Otherwise the failed member has to be removed first.
         if size < 5 {
             let reply = world.leave(leaver);
             assert!(reply.contains(&format!("ctl remove {failed}")), "{size} members: {reply}");
             if size == 2 {
                 continue;
             }
+
             assert_eq!(world.ask(leaver, "SET a 2"), "+OK");
-            drop(world.node(0).handle.try_submit(Op::Expel { name: failed.into() }));
+            world.submit(0, Op::Expel { name: failed.into() });
         }
+
         let reply = world.leave(leaver);
         assert!(reply.contains("leave_ok"), "{size} members: {reply}");
         assert_eq!(world.ask(1 - leaver, "SET a 3"), "+OK", "{size} members");
@@ -120,8 +126,10 @@ fn voters_that_leave_together_take_turns() {
 #[test]
 fn a_library_member_whose_leave_is_refused_stops_in_time_and_remains_a_member() {
     let _log = Log::capture();
-    let mut world = World::new(3, true, 0);
+    let mut world = World::new(3, Disks::On, 0);
     world.restart(0..2);
+
+    // The third voter has no primary mode, like a member that embeds the library.
     world.mode = PrimaryMode::Off;
     world.restart([2]);
     world.crash(1);

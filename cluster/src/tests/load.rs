@@ -21,6 +21,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const VALUE_BYTES: usize = 500;
 const SLOW_JOIN_BYTES: u32 = 4_000_000;
 
+/// A cluster with a latency of 1 ms, whose seed is `n2`.
 struct Site {
     cluster: Cluster,
     clock: Clock,
@@ -36,11 +37,13 @@ impl Site {
 
     fn start_with(&self, name: &str, keys: usize, change: impl FnOnce(&mut Config)) -> Node {
         self.cluster.start_with(name, &["n2"], |config| {
-            let (strategy, incarnation) = (self.strategy, self.clock.wall_us());
+            let strategy = self.strategy;
+            let incarnation = self.clock.wall_us();
             config.core = Options::new(rumormill_core::Config { strategy, incarnation, ..Default::default() });
             let store_text_bytes = keys * 1_000;
             config.core.limits = Some(Limits { keys, store_text_bytes, text_bytes: 1_000, values: 16, ..Heap::LIMITS });
-            (config.core.feature_level, config.core.adaptive_interval) = (1, true);
+            config.core.feature_level = 1;
+            config.core.adaptive_interval = true;
             config.clock = Clock::simulated(self.clock.wall_us());
             change(config);
         })
@@ -63,6 +66,7 @@ async fn keys(node: &Node) -> usize {
     node.handle.query(|member, _| member.store().map.len()).await.unwrap()
 }
 
+/// Writes keys of 20 bytes with values of 100 bytes.
 async fn fill(node: &Node, keys: usize) {
     for first in (0..keys).step_by(4_000) {
         let filled = node.handle.query(move |member, now| {
@@ -87,17 +91,24 @@ async fn a_join_copies_the_store_once_without_waiting_for_timers() {
         until("both have all keys", async || keys(&one).await == count).await;
         sleep(5 * SECOND).await;
 
-        let (started, new) = (Instant::now(), site.start_with(name, count, |_| {}));
+        let started = Instant::now();
+        let new = site.start_with(name, count, |_| {});
         until("the new node has all keys", async || keys(&new).await == count).await;
         let copied = started.elapsed();
         until("the new node is ready", async || is_ready(&new)).await;
-        let (ready, stats) = (started.elapsed(), new.handle.query(|member, _| member.stats()).await.unwrap());
-        let (messages, duplicates) = (stats.gossip_messages_received, stats.entries_known);
+        let ready = started.elapsed();
+
+        let stats = new.handle.query(|member, _| member.stats()).await.unwrap();
+        let messages = stats.gossip_messages_received;
+        let duplicates = stats.entries_known;
         let seen = format!("{strategy:?} {name}: {copied:?}, ready {ready:?}, {messages} messages, {duplicates} twice");
         println!("{seen}");
+
+        // The first two limits have a fixed part for the join, and a part per key for the transfer.
         let count = count as u64;
         assert!(ready < Duration::from_micros(150_000 + count), "{seen}");
-        assert!(messages < 50 + count / 2_000 && duplicates < count / 10, "{seen}");
+        assert!(messages < 50 + count / 2_000, "{seen}");
+        assert!(duplicates < count / 10, "{seen}");
     }
 }
 
@@ -105,6 +116,7 @@ async fn a_join_copies_the_store_once_without_waiting_for_timers() {
 async fn join_slowly(site: &Site, members: &[&str], name: &str, values: i64, bits_per_second: u32) -> (u64, Duration) {
     let nodes: Vec<_> = members.iter().map(|name| site.start_with(name, 10_000, |_| {})).collect();
     sleep(10 * SECOND).await;
+
     let filled = nodes[0].handle.query(move |member, now| {
         assert!(member.require_level_1(now));
         let value = "x".repeat(SLOW_JOIN_BYTES as usize / values as usize);
@@ -114,14 +126,17 @@ async fn join_slowly(site: &Site, members: &[&str], name: &str, values: i64, bit
     });
     filled.await.unwrap();
     sleep(10 * SECOND).await;
+
     site.cluster.network.set_bandwidth(key(name), (bits_per_second / 8).into());
-    let (started, before) = (Instant::now(), site.cluster.network.sent_bytes());
+    let started = Instant::now();
+    let before = site.cluster.network.sent_bytes();
     let new = site.start_with(name, 10_000, |_| {});
     while !is_ready(&new) && started.elapsed() < 300 * SECOND {
         sleep(SECOND / 2).await;
     }
     let took = started.elapsed();
     assert_eq!(keys(&new).await, values as usize);
+
     // Copies that are still queued count too.
     sleep(60 * SECOND).await;
     (site.cluster.network.sent_bytes() - before, took)
@@ -130,8 +145,10 @@ async fn join_slowly(site: &Site, members: &[&str], name: &str, values: i64, bit
 #[tokio::test(start_paused = true)]
 #[ignore = "slow; the gate runs it"]
 async fn a_join_over_a_slow_link_transfers_the_data_once() {
-    let (one, three) = (&["n2"][..], &["n2", "n1", "n4"][..]);
+    let one = &["n2"][..];
+    let three = &["n2", "n1", "n4"][..];
     let mut failures = Vec::new();
+
     for strategy in Strategy::ALL {
         // `n0` becomes the relay as soon as it has joined.
         for case @ (members, name, values, bits_per_second) in [
@@ -145,13 +162,19 @@ async fn a_join_over_a_slow_link_transfers_the_data_once() {
             if strategy == Strategy::Rumor && members.len() > 1 {
                 continue;
             }
+
             let (sent, took) = join_slowly(&Site::new(strategy), members, name, values, bits_per_second).await;
             let seen = format!("{strategy:?} {case:?}: {sent} bytes, ready after {took:?}");
             println!("{seen}");
+
             // All members send to a new relay at the same moment, before they know of each other.
             let first_messages = if name == "n0" { members.len() as u64 - 1 } else { 0 };
             let sent = sent - first_messages * u64::from(SLOW_JOIN_BYTES) / values as u64;
-            if sent > u64::from(SLOW_JOIN_BYTES) * 13 / 10 || took > 11 * SLOW_JOIN_BYTES * SECOND / bits_per_second {
+
+            // The traffic may exceed the data by 30 %, and the time allows 11 bits for each byte.
+            let bytes_max = u64::from(SLOW_JOIN_BYTES) * 13 / 10;
+            let time_max = 11 * SLOW_JOIN_BYTES * SECOND / bits_per_second;
+            if sent > bytes_max || took > time_max {
                 failures.push(seen);
             }
         }
@@ -161,9 +184,11 @@ async fn a_join_over_a_slow_link_transfers_the_data_once() {
 
 /// Offers one write per millisecond for a second, each after the previous one. Returns how many were made.
 async fn write_for_a_second(node: &Node, next_key: &mut usize) -> usize {
-    let (end, first) = (Instant::now() + SECOND, *next_key);
+    let end = Instant::now() + SECOND;
+    let first = *next_key;
     while Instant::now() < end {
-        let (started, value) = (Instant::now(), Stored::Text("x".repeat(VALUE_BYTES).into()));
+        let started = Instant::now();
+        let value = Stored::Text("x".repeat(VALUE_BYTES).into());
         node.handle.execute(Op::Put { key: next_key.to_string(), value, ttl_ms: None }).await.unwrap();
         *next_key += 1;
         sleep_until(started + Duration::from_millis(1)).await;
@@ -178,28 +203,38 @@ async fn a_slow_member_throttles_the_writer_and_has_bounded_lag() {
     let [one, two, slow] = site.form([30_000; 3]).await;
     // Each of its two connections carries a fifth of the offered load.
     site.cluster.network.set_bandwidth(key("n3"), 200 * VALUE_BYTES as u64);
-    let (mut written, mut seconds) = (0, Vec::new());
+
+    let mut written = 0;
+    let mut seconds = Vec::new();
     for _ in 0..20 {
         let rate = write_for_a_second(&two, &mut written).await;
-        seconds.push((rate, written - keys(&slow).await));
+        let lag = written - keys(&slow).await;
+        seconds.push((rate, lag));
         assert!(two.handle.readiness().await.is_ok());
     }
+
     until("all keys are replicated", async || keys(&one).await == written && keys(&slow).await == written).await;
     sleep(2 * SECOND).await;
     assert_eq!(write_for_a_second(&two, &mut written).await, 1_000, "back-pressure should have been lifted");
+
     // Without back-pressure, the lag would grow by at least 600 keys per second.
     assert!(seconds.iter().all(|(rate, lag)| *rate >= 20 && *lag < 6_000), "{seconds:?}");
 }
 
-/// Starts a cluster in which `n2` has hundreds of writes waiting because of the slow member `n3`.
+/// Starts a cluster in which `n2` has hundreds of writes waiting because of the slow member `n3`. Returns the
+/// handle of `n2`, and a value that keeps the cluster running.
 pub(super) async fn throttled() -> (Handle, impl Sized) {
     let site = Site::new(Strategy::Relay);
     let nodes = site.form([30_000; 3]).await;
     site.cluster.network.set_bandwidth(key("n3"), 200 * VALUE_BYTES as u64);
-    let (handle, mut written) = (nodes[1].handle.clone(), 0);
+    let handle = nodes[1].handle.clone();
+
+    // The throttle starts once the lag has lasted for some seconds.
+    let mut written = 0;
     for _ in 0..8 {
         write_for_a_second(&nodes[1], &mut written).await;
     }
+
     let value = Stored::Text("x".repeat(VALUE_BYTES).into());
     let put = |key: usize| Op::Put { key: format!("queued {key}"), value: value.clone(), ttl_ms: None };
     let writes = handle.submit_batch((0..500).map(put).collect()).await.unwrap();
@@ -225,24 +260,32 @@ async fn replies(handle: &Handle, field: &str, bodies: &[Json]) -> Vec<Json> {
 async fn reads_do_not_wait_for_a_slow_member_and_the_health_names_it() {
     let (handle, _cluster) = throttled().await;
     let started = Instant::now();
+
     let reads = [json!({"type": "kv_read", "key": "0"}), json!({"type": "txn", "txn": [["r", 1, null]]})];
     assert_eq!(replies(&handle, "type", &reads).await, ["kv_read_ok", "txn_ok"]);
     assert_eq!(handle.read(|member, _| member.store().map.get(Value::Text("queued 499")).is_some()).await, Ok(false));
+
     let health = handle.health().await;
     assert_eq!(health.problem, None);
     assert!(health.to_string().ends_with("writes are slowed down because member n3 cannot keep up"), "{health}");
+
     assert_eq!(started.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pipeline_stays_in_order_under_backpressure() {
     let (handle, _cluster) = throttled().await;
-    let (read, write) =
-        (json!({"type": "kv_read", "key": "k"}), |it| json!({"type": "write", "key": "k", "value": it}));
+    let read = json!({"type": "kv_read", "key": "k"});
+    let write = |value| json!({"type": "write", "key": "k", "value": value});
+
+    // No read overtakes the write before it.
     let bodies: Vec<_> = (0..100).flat_map(|value| [write(value), read.clone(), read.clone()]).collect();
-    let (started, values) = (Instant::now(), replies(&handle, "value", &bodies).await);
+    let started = Instant::now();
+    let values = replies(&handle, "value", &bodies).await;
     assert_eq!(values, (0..100).flat_map(|value| [Json::Null, value.into(), value.into()]).collect::<Vec<_>>());
     assert!(started.elapsed() > SECOND / 2, "the writes should have been delayed");
+
+    // Once the back-pressure has ended, no write overtakes the read before it.
     sleep(30 * SECOND).await;
     for value in 100..150 {
         assert_eq!(replies(&handle, "value", &[read.clone(), write(value)]).await[0], value - 1);
@@ -254,7 +297,9 @@ async fn a_pipeline_stays_in_order_under_backpressure() {
 async fn dead_full_or_joining_members_cause_no_backpressure() {
     let site = Site::new(Strategy::Relay);
     let [_silent, writer, _cut_off, _full] = site.form([20_000, 20_000, 20_000, 1_500]).await;
-    let (mut written, mut joining) = (0, None);
+
+    let mut written = 0;
+    let mut joining = None;
     for second in 0..12 {
         if second == 2 {
             site.cluster.network.set_bandwidth(key("n1"), 0);
@@ -264,6 +309,7 @@ async fn dead_full_or_joining_members_cause_no_backpressure() {
         }
         assert_eq!(write_for_a_second(&writer, &mut written).await, 1_000, "in second {second}");
     }
+
     assert!((1..written / 2).contains(&keys(&joining.unwrap()).await), "n5 should still be catching up");
 }
 
@@ -271,13 +317,18 @@ async fn dead_full_or_joining_members_cause_no_backpressure() {
 async fn a_flood_of_writes_is_committed_in_bounded_batches() {
     let folder = std::env::temp_dir().join(format!("rumormill-load-{}", std::process::id()));
     let node = Site::new(Strategy::Relay).start_with("n2", 20_000, |config| {
-        (config.disk, config.seeds) = (Disk::new(Some(folder.clone())), Vec::new());
+        config.disk = Disk::new(Some(folder.clone()));
+        config.seeds = Vec::new();
     });
     let put = |key: i64| Op::Put { key: key.to_string(), value: Stored::Int(key), ttl_ms: None };
     node.handle.execute(put(0)).await.unwrap();
+
     let _writes = node.handle.submit_batch((0..16_000).map(put).collect()).await.unwrap();
     let staged = node.handle.query(|member, _| member.replica().staged()).await.unwrap();
+
+    // This is `BACKLOG_CHANGES`, about half of the flood.
     assert!(staged <= 8_192, "{staged}");
+
     node.stop().await;
     std::fs::remove_dir_all(folder).unwrap();
 }

@@ -50,11 +50,17 @@ impl Faults {
     }
 }
 
+struct CachedAnswer {
+    expires_at: Instant,
+    ports: Vec<u16>,
+}
+
+/// One node's transport.
 pub(super) struct Lossy {
     inner: Memory,
     faults: Arc<Mutex<Faults>>,
-    /// The answer for each host, and when it expires.
-    cache: Mutex<BTreeMap<String, (Instant, Vec<u16>)>>,
+    /// By host.
+    cache: Mutex<BTreeMap<String, CachedAnswer>>,
 }
 
 impl Lossy {
@@ -63,10 +69,11 @@ impl Lossy {
     }
 
     fn wrap(&self, inner: MemoryConnection) -> LossyConnection {
-        let ports = (self.port(), inner.address().unwrap().port());
+        let peer_port = inner.address().unwrap().port();
         LossyConnection {
             inner,
-            ports,
+            own_port: self.port(),
+            peer_port,
             faults: Arc::clone(&self.faults),
             packets: Arc::default(),
             reset: Notify::new(),
@@ -82,6 +89,20 @@ impl Lossy {
         cuts.contains(&(self.port(), to.port())) || cuts.contains(&(to.port(), self.port()))
     }
 
+    /// The ports of a host, from this node's cache unless that answer has expired.
+    fn look_up(&self, host: &str) -> Vec<u16> {
+        let mut faults = self.faults.lock().unwrap();
+        let mut cache = self.cache.lock().unwrap();
+
+        if cache.get(host).is_none_or(|answer| answer.expires_at <= Instant::now()) {
+            let cache_ms = faults.cache_ms;
+            let expires_at = Instant::now() + Duration::from_millis(faults.random(cache_ms));
+            let ports = faults.records.get(host).cloned().unwrap_or_default();
+            cache.insert(host.into(), CachedAnswer { expires_at, ports });
+        }
+        cache[host].ports.clone()
+    }
+
     async fn handshake<F>(&self, to: &[SocketAddr], dial: impl Fn() -> F) -> Result<LossyConnection, Disconnect>
     where
         F: Future<Output = Result<MemoryConnection, Disconnect>>,
@@ -89,7 +110,9 @@ impl Lossy {
         let attempts = async {
             let mut pause = RETRANSMIT_TIMEOUT;
             loop {
-                let is_lost = (0..2).any(|_| self.faults.lock().unwrap().loses_packet());
+                // A handshake needs a packet in each direction.
+                let loses_packet = || self.faults.lock().unwrap().loses_packet();
+                let is_lost = loses_packet() || loses_packet();
                 if !is_lost
                     && !to.iter().any(|to| self.is_cut(to))
                     && let Ok(connection) = dial().await
@@ -116,15 +139,13 @@ impl Transport for Lossy {
     }
 
     async fn resolve(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
-        let (delay, ports) = {
-            let (mut faults, mut cache) = (self.faults.lock().unwrap(), self.cache.lock().unwrap());
-            let (lookup_ms, cache_ms) = (faults.lookup_ms, faults.cache_ms);
-            if cache.get(host).is_none_or(|(expiry, _)| *expiry <= Instant::now()) {
-                let expiry = Instant::now() + Duration::from_millis(faults.random(cache_ms));
-                cache.insert(host.into(), (expiry, faults.records.get(host).cloned().unwrap_or_default()));
-            }
-            (Duration::from_millis(faults.random(lookup_ms)), cache[host].1.clone())
+        let ports = self.look_up(host);
+        let delay = {
+            let mut faults = self.faults.lock().unwrap();
+            let lookup_ms = faults.lookup_ms;
+            Duration::from_millis(faults.random(lookup_ms))
         };
+
         sleep(delay).await;
         if ports.is_empty() {
             return Err(io::Error::other("no such name"));
@@ -152,8 +173,8 @@ impl Transport for Lossy {
 
 pub(super) struct LossyConnection {
     inner: MemoryConnection,
-    /// This node's port and the peer's.
-    ports: (u16, u16),
+    own_port: u16,
+    peer_port: u16,
     faults: Arc<Mutex<Faults>>,
     /// The messages and acknowledgements received.
     packets: Arc<AtomicU64>,
@@ -165,20 +186,22 @@ impl LossyConnection {
     /// Sends a packet, and returns whether it is lost.
     fn loses_packet(&self) -> bool {
         let mut faults = self.faults.lock().unwrap();
-        *faults.packets_sent.entry(self.ports.0).or_default() += 1;
-        faults.loses_packet() || faults.cuts.contains(&self.ports)
+        *faults.packets_sent.entry(self.own_port).or_default() += 1;
+        faults.loses_packet() || faults.cuts.contains(&(self.own_port, self.peer_port))
     }
 
     fn hears_peer(&self) -> bool {
-        !self.faults.lock().unwrap().cuts.contains(&(self.ports.1, self.ports.0))
+        !self.faults.lock().unwrap().cuts.contains(&(self.peer_port, self.own_port))
     }
 
     /// Delivers a packet. The peer acknowledges it, or answers with a reset if it has closed the connection.
     async fn deliver(&self, message: Bytes) -> Result<(), Disconnect> {
         let result = self.inner.send_reliable(message).await;
-        *self.faults.lock().unwrap().packets_sent.entry(self.ports.1).or_default() += 1;
+        *self.faults.lock().unwrap().packets_sent.entry(self.peer_port).or_default() += 1;
         match result {
-            Ok(()) if self.hears_peer() => drop(self.packets.fetch_add(1, Relaxed)),
+            Ok(()) if self.hears_peer() => {
+                self.packets.fetch_add(1, Relaxed);
+            }
             Err(_) if self.hears_peer() => self.reset.notify_one(),
             _ => {}
         }
@@ -186,12 +209,15 @@ impl LossyConnection {
     }
 }
 
-struct CountingInbox<I>(Arc<I>, Arc<AtomicU64>);
+struct CountingInbox<I> {
+    inner: Arc<I>,
+    packets: Arc<AtomicU64>,
+}
 
 impl<I: Inbox> Inbox for CountingInbox<I> {
     async fn deliver(&self, message: Bytes) -> bool {
-        self.1.fetch_add(1, Relaxed);
-        self.0.deliver(message).await
+        self.packets.fetch_add(1, Relaxed);
+        self.inner.deliver(message).await
     }
 }
 
@@ -236,7 +262,10 @@ impl Connection for LossyConnection {
     }
 
     async fn receive(&self, inbox: Arc<impl Inbox>) -> Disconnect {
-        let why = self.inner.receive(Arc::new(CountingInbox(inbox, Arc::clone(&self.packets)))).await;
+        let inbox = CountingInbox { inner: inbox, packets: Arc::clone(&self.packets) };
+        let why = self.inner.receive(Arc::new(inbox)).await;
+
+        // Behind a cut, this side does not learn that the peer has closed the connection.
         if !self.hears_peer() {
             self.reset.notified().await;
         }

@@ -11,13 +11,18 @@ use crate::config::Config;
 use crate::memory::pool::{Direction, Reservation};
 use crate::protocol::messages::{Position, Publication, Topic};
 use crate::replica::own_position;
-use crate::transport::{Connection as _, Transport as _};
+use crate::transport::Connection as _;
 
 /// Starts two nodes whose gossip rounds are further apart than a message is held.
 async fn pair(cluster: &Cluster) -> (Node, Node) {
     let clock = Clock::simulated(1_800_000_000_000_000);
-    let slow = |config: &mut Config| (config.clock, config.core.config.gossip_interval_ms) = (clock, Some(1_650));
-    let (one, two) = (cluster.start_with("n1", &[], slow), cluster.start_with("n2", &["n1"], slow));
+    let slow = |config: &mut Config| {
+        config.clock = clock;
+        config.core.config.gossip_interval_ms = Some(1_650);
+    };
+
+    let one = cluster.start_with("n1", &[], slow);
+    let two = cluster.start_with("n2", &["n1"], slow);
     all_have(&[&one, &two], &["n1", "n2"], &[]).await;
     (one, two)
 }
@@ -45,13 +50,17 @@ async fn publish(node: &Node, future_changes: u64, body: &'static [u8]) {
 #[tokio::test(start_paused = true)]
 async fn a_message_follows_earlier_writes_without_a_gossip_round() {
     let (one, two) = pair(&Cluster::default()).await;
-    let (received, started) = (listen(&two), Instant::now());
+    let received = listen(&two);
+    let started = Instant::now();
+
     for value in 1..=5 {
         one.add(value).await;
         publish(&one, 0, b"changed").await;
         until("delivered", async || received.lock().unwrap().len() == value as usize).await;
         assert!(two.values().await.contains(&value));
     }
+
+    // Neither a gossip round nor the timeout of a held message fits into this time.
     assert!(started.elapsed() < Duration::from_millis(500), "{:?}", started.elapsed());
 }
 
@@ -59,10 +68,13 @@ async fn a_message_follows_earlier_writes_without_a_gossip_round() {
 async fn a_message_without_its_write_arrives_in_order_after_a_second() {
     let (one, two) = pair(&Cluster::default()).await;
     let received = listen(&two);
+
+    // The first message waits for changes that are never made, and the second one waits behind it.
     publish(&one, 1_000, b"first").await;
     publish(&one, 0, b"second").await;
     sleep(Duration::from_millis(990)).await;
     assert!(received.lock().unwrap().is_empty());
+
     sleep(Duration::from_millis(20)).await;
     assert_eq!(*received.lock().unwrap(), [&b"first"[..], b"second"]);
 }
@@ -72,24 +84,30 @@ async fn nothing_is_sent_again_after_a_reconnection() {
     let cluster = Cluster::default();
     let (one, two) = pair(&cluster).await;
     let received = listen(&two);
+
     cluster.network.cut_off(key("n2"));
     one.add(1).await;
     publish(&one, 0, b"lost").await;
+
     cluster.network.heal(key("n2"));
     all_have(&[&two], &["n1", "n2"], &[1]).await;
     publish(&one, 0, b"delivered").await;
     sleep(Duration::from_secs(2)).await;
+
     assert_eq!(*received.lock().unwrap(), [b"delivered"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_released_version_is_sent_no_messages() {
     let cluster = Cluster::default();
-    let (one, guest) = (cluster.start("n1", &[]), Guest::new(&cluster, key("n9")));
-    let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
-    link.send_reliable(Guest::hello("n9")).await.unwrap();
-    link.receive_first(usize::MAX).await.unwrap();
+    let one = cluster.start("n1", &[]);
+    // Like a released version, the guest does not announce that it accepts messages.
+    let guest = Guest::new(&cluster, key("n9"));
+    let link = guest.connect(Guest::hello("n9")).await;
+
     publish(&one, 0, b"new").await;
+
+    // A frame of peer messages starts with `!`.
     while let Ok(message) = timeout(Duration::from_secs(1), link.receive_first(usize::MAX)).await {
         assert_ne!(message.unwrap()[0], b'!');
     }

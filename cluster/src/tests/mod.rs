@@ -44,9 +44,9 @@ use crate::handle::Handle;
 use crate::identity::Identity;
 use crate::keyspace::Stored;
 use crate::protocol::{AddressEntry, HELLO_BYTES_MAX, Hello, encode};
-use crate::replica::{Op, OpError};
+use crate::replica::{MALFORMED_REQUEST, NOT_SUPPORTED, Op, OpError, TEMPORARILY_UNAVAILABLE};
 use crate::supervisor::{Shutdown, Supervisor};
-use crate::transport::memory::{Memory, Network};
+use crate::transport::memory::{Memory, MemoryConnection, Network};
 use crate::transport::{Bytes, CloseReason, Connection as _, Disconnect, Key, Transport};
 
 const SECRET: &str = "a secret that only a test uses";
@@ -71,6 +71,7 @@ fn key(name: &str) -> Key {
     Identity::derived(SECRET, "any").unwrap().key_of(name).unwrap()
 }
 
+/// The addresses of these nodes in a [`Cluster`].
 fn targets(names: &[&str]) -> Vec<Target> {
     let target = |name: &&str| Target { name: (*name).into(), host: Some(format!("127.0.0.1:{}", port(name)).into()) };
     names.iter().map(target).collect()
@@ -81,8 +82,10 @@ fn small_config(name: &str) -> Config {
     let incarnation = in_seconds(0);
     let mut options =
         Options::new(rumormill_core::Config { gossip_interval_ms: Some(20), incarnation, ..Default::default() });
+
     let Limits { staged_bytes, held_replies, changing_members, clients, relay, .. } = Heap::LIMITS;
     options.limits = Some(Limits { staged_bytes, held_replies, changing_members, clients, relay, ..Small::LIMITS });
+
     Config { hand_over_timeout: Duration::from_secs(20), ..Config::new(name, options) }
 }
 
@@ -107,24 +110,28 @@ impl Node {
         Self { counts: Arc::clone(handle.counts()), handle, supervisor }
     }
 
-    async fn ask(&self, body: Value) -> Value {
-        let mut body = body;
+    /// Sends a request of the line protocol, and returns the body of the reply.
+    async fn ask(&self, mut body: Value) -> Value {
         body["msg_id"] = 1.into();
         let line = json!({"src": "c1", "dest": self.handle.name(), "body": body}).to_string();
+
         let reply = self.handle.lines(stream::iter([line])).concat().await;
         serde_json::from_slice::<Value>(&reply).unwrap()["body"].take()
     }
 
+    /// Shuts the node down gracefully. It may have no peer to hand its writes over to.
     async fn stop(&self) {
         self.supervisor.shut_down(Shutdown::Stop);
         let outcome = self.handle.status().stopped().await;
         assert!(matches!(outcome, Ok(()) | Err(Error::Unconfirmed { .. })), "{outcome:?}");
     }
 
+    /// Adds a value to the grow-only set.
     async fn add(&self, value: i64) {
         assert_eq!(self.ask(json!({"type": "broadcast", "message": value})).await["type"], "broadcast_ok");
     }
 
+    /// The grow-only set, sorted.
     async fn values(&self) -> Vec<i64> {
         let read = |member: &mut rumormill_core::Member<Heap>, _| {
             member.store().set.values().map(crate::keyspace::json::value).filter_map(|value| value.as_i64()).collect()
@@ -140,14 +147,15 @@ impl Node {
 }
 
 /// Waits until a condition holds.
-async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let began = Instant::now();
-    while !is_so().await {
+    while !holds().await {
         assert!(began.elapsed() < Duration::from_mins(1), "timed out after a minute waiting until: {what}");
         sleep(Duration::from_millis(5)).await;
     }
 }
 
+/// Waits until each node has exactly these members and values.
 async fn all_have(nodes: &[&Node], members: &[&str], values: &[i64]) {
     for node in nodes {
         let name = node.handle.name();
@@ -161,8 +169,11 @@ async fn nodes_join_through_one_seed_and_replicate_writes() {
     let cluster = Cluster::default();
     let one = cluster.start("n1", &[]);
     one.add(1).await;
-    let (two, three) = (cluster.start("n2", &["n1"]), cluster.start("n3", &["n1"]));
+
+    let two = cluster.start("n2", &["n1"]);
+    let three = cluster.start("n3", &["n1"]);
     all_have(&[&one, &two, &three], &["n1", "n2", "n3"], &[1]).await;
+
     three.add(3).await;
     all_have(&[&one, &two, &three], &["n1", "n2", "n3"], &[1, 3]).await;
 }
@@ -179,12 +190,16 @@ async fn nodes_with_the_same_seed_list_form_one_cluster() {
 #[tokio::test]
 async fn a_one_sided_join_merges_two_clusters() {
     let cluster = Cluster::default();
-    let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
-    let (three, four) = (cluster.start("n3", &[]), cluster.start("n4", &["n3"]));
+    let one = cluster.start("n1", &[]);
+    let two = cluster.start("n2", &["n1"]);
+    let three = cluster.start("n3", &[]);
+    let four = cluster.start("n4", &["n3"]);
+
     one.add(1).await;
     three.add(3).await;
     all_have(&[&one, &two], &["n1", "n2"], &[1]).await;
     all_have(&[&three, &four], &["n3", "n4"], &[3]).await;
+
     let [target] = targets(&["n3"]).try_into().unwrap();
     one.handle.connect(target).await.unwrap();
     all_have(&[&one, &two, &three, &four], &["n1", "n2", "n3", "n4"], &[1, 3]).await;
@@ -194,9 +209,12 @@ async fn a_one_sided_join_merges_two_clusters() {
 async fn a_node_waiting_to_join_reports_it_and_rejects_writes() {
     let cluster = Cluster::default();
     let two = cluster.start("n2", &["n1"]);
+
     let refused = two.ask(json!({"type": "broadcast", "message": 1})).await;
-    assert_eq!((&refused["code"], &refused["in_reply_to"]), (&json!(11), &json!(1)));
+    assert_eq!(refused["code"], TEMPORARILY_UNAVAILABLE);
+    assert_eq!(refused["in_reply_to"], 1);
     assert!(refused["text"].as_str().unwrap().contains("has not joined its cluster yet"), "{refused}");
+
     let one = cluster.start("n1", &[]);
     all_have(&[&one, &two], &["n1", "n2"], &[]).await;
     until("requests are served", async || two.ask(json!({"type": "read"})).await["type"] == "read_ok").await;
@@ -205,23 +223,30 @@ async fn a_node_waiting_to_join_reports_it_and_rejects_writes() {
 #[tokio::test]
 async fn a_node_that_lost_its_data_rejoins_without_seeds() {
     let cluster = Cluster::default();
-    let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
+    let one = cluster.start("n1", &[]);
+    let two = cluster.start("n2", &["n1"]);
     one.add(1).await;
     all_have(&[&one, &two], &["n1", "n2"], &[1]).await;
+
     one.stop().await;
     let one = cluster.start("n1", &[]);
+
     all_have(&[&one, &two], &["n1", "n2"], &[1]).await;
 }
 
 #[tokio::test]
 async fn a_partition_loses_no_writes_on_either_side() {
     let cluster = Cluster::default();
-    let (one, two, three) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]), cluster.start("n3", &["n1"]));
+    let one = cluster.start("n1", &[]);
+    let two = cluster.start("n2", &["n1"]);
+    let three = cluster.start("n3", &["n1"]);
     all_have(&[&one, &two, &three], &["n1", "n2", "n3"], &[]).await;
+
     cluster.network.cut_off(key("n3"));
     one.add(1).await;
     three.add(3).await;
     all_have(&[&one, &two], &["n1", "n2", "n3"], &[1]).await;
+
     cluster.network.heal(key("n3"));
     all_have(&[&one, &two, &three], &["n1", "n2", "n3"], &[1, 3]).await;
 }
@@ -229,10 +254,13 @@ async fn a_partition_loses_no_writes_on_either_side() {
 #[tokio::test]
 async fn a_stopping_node_hands_over_unreplicated_writes() {
     let cluster = Cluster::default();
-    let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
+    let one = cluster.start("n1", &[]);
+    let two = cluster.start("n2", &["n1"]);
     all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+
     one.add(1).await;
     one.stop().await;
+
     assert_eq!(two.values().await, [1]);
 }
 
@@ -243,14 +271,19 @@ async fn a_node_resumes_from_its_data_directory() {
         config.disk = Disk::new(Some(folder.clone()));
     };
     let cluster = Cluster::default();
-    let (one, two) = (cluster.start_with("n1", &[], on_disk), cluster.start_with("n2", &["n1"], on_disk));
+    let one = cluster.start_with("n1", &[], on_disk);
+    let two = cluster.start_with("n2", &["n1"], on_disk);
     all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+
     two.add(2).await;
     two.stop().await;
     one.add(1).await;
+
+    // Without seeds, only its data directory tells the node of its cluster.
     let two = cluster.start_with("n2", &[], on_disk);
     assert_eq!(two.members(), ["n1", "n2"], "the status should list both members right after the restart");
     all_have(&[&one, &two], &["n1", "n2"], &[1, 2]).await;
+
     for node in [one, two] {
         node.stop().await;
     }
@@ -260,17 +293,22 @@ async fn a_node_resumes_from_its_data_directory() {
 #[tokio::test]
 async fn a_leaving_node_hands_over_and_does_not_rejoin_its_seeds() {
     let cluster = Cluster::default();
-    let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
+    let one = cluster.start("n1", &[]);
+    let two = cluster.start("n2", &["n1"]);
     all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+
     two.add(2).await;
     assert_eq!(two.ask(json!({"type": "leave"})).await["type"], "leave_ok");
     all_have(&[&one], &["n1"], &[2]).await;
     until("the node knows that it has left", async || two.members() == ["n2"]).await;
+
     // A joining node would retry after a second.
     sleep(Duration::from_millis(1_500)).await;
-    assert_eq!((one.members(), two.members()), (vec!["n1".to_owned()], vec!["n2".to_owned()]));
+    assert_eq!(one.members(), ["n1"]);
+    assert_eq!(two.members(), ["n2"]);
     let refused = two.ask(json!({"type": "broadcast", "message": 1})).await;
     assert!(refused["text"].as_str().unwrap().contains("is no longer a member"), "{refused}");
+
     // A member can readmit it.
     assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
     all_have(&[&one, &two], &["n1", "n2"], &[2]).await;
@@ -309,9 +347,21 @@ impl Guest {
 
     /// Node `n1`'s reply to a first message.
     async fn greet(&self, first: Bytes) -> Result<Bytes, Disconnect> {
-        let link = self.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
-        link.send_reliable(first).await.unwrap();
+        let link = self.dial_and_send(first).await;
         link.receive_first(HELLO_BYTES_MAX).await
+    }
+
+    /// Completes a handshake with `n1`. The connection stays open until it is dropped.
+    async fn connect(&self, hello: Bytes) -> MemoryConnection {
+        let link = self.dial_and_send(hello).await;
+        link.receive_first(HELLO_BYTES_MAX).await.unwrap();
+        link
+    }
+
+    async fn dial_and_send(&self, first: Bytes) -> MemoryConnection {
+        let link = self.0.dial(&[key("n1")], &[([127, 0, 0, 1], port("n1")).into()]).await.unwrap();
+        link.send_reliable(first).await.unwrap();
+        link
     }
 }
 
@@ -321,6 +371,7 @@ async fn a_stranger_gets_no_data_and_is_counted_by_reason() {
     let one = cluster.start("n1", &[]);
     one.add(1).await;
     let guest = Guest::new(&cluster, [7; 32]);
+
     // A valid name with a wrong key, the node's own name, gossip, and malformed JSON.
     for (first, why) in [
         (Guest::hello("n2"), CloseReason::Stranger),
@@ -330,8 +381,11 @@ async fn a_stranger_gets_no_data_and_is_counted_by_reason() {
     ] {
         assert_eq!(guest.greet(first).await, Err(Disconnect::Closed(why)));
     }
-    assert_eq!((one.counts.get(Count::Stranger), one.counts.get(Count::NoHello)), (2, 2));
+
+    assert_eq!(one.counts.get(Count::Stranger), 2);
+    assert_eq!(one.counts.get(Count::NoHello), 2);
     assert_eq!(one.values().await, [1]);
+
     // With the right key, the same guest gets a reply.
     assert!(Guest::new(&cluster, key("n2")).greet(Guest::hello("n2")).await.is_ok());
 }
@@ -342,9 +396,9 @@ async fn a_peer_cannot_impersonate_others_or_send_client_requests() {
     let one = cluster.start("n1", &[]);
     assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
     let guest = Guest::new(&cluster, key("n2"));
-    let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
-    link.send_reliable(Guest::hello("n2")).await.unwrap();
-    link.receive_first(HELLO_BYTES_MAX).await.unwrap();
+    let link = guest.connect(Guest::hello("n2")).await;
+
+    // Another node's gossip, a client's request, a malformed control message, and finally valid gossip.
     for message in [
         r#"{"src": "n3", "dest": "n1", "body": {"type": "gossip", "value": 3}}"#,
         r#"{"src": "n2", "dest": "n1", "body": {"type": "broadcast", "message": 4, "msg_id": 1}}"#,
@@ -353,6 +407,7 @@ async fn a_peer_cannot_impersonate_others_or_send_client_requests() {
     ] {
         link.send_unreliable(message.as_bytes().into()).await.unwrap();
     }
+
     until("the last message was read", async || !one.values().await.is_empty()).await;
     assert_eq!(one.values().await, [5]);
     assert_eq!(one.counts.get(Count::Foreign), 3);
@@ -370,11 +425,11 @@ async fn the_newer_process_wins_the_connection_despite_its_clock() {
     for ahead in [30, YEAR] {
         let cluster = Cluster::default();
         let one = cluster.start("n1", &[]);
+
         // A killed process whose connection has not timed out yet.
         let killed = Guest::new(&cluster, key("n2"));
-        let link = killed.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
-        link.send_reliable(Guest::hello_at("n2", in_seconds(ahead), None)).await.unwrap();
-        link.receive_first(HELLO_BYTES_MAX).await.unwrap();
+        let _link = killed.connect(Guest::hello_at("n2", in_seconds(ahead), None)).await;
+
         let two = cluster.start("n2", &["n1"]);
         all_have(&[&one, &two], &["n1", "n2"], &[]).await;
     }
@@ -386,11 +441,12 @@ async fn clock_skew_is_reported_in_the_health_status() {
     let one = cluster.start("n1", &[]);
     let health = async || one.handle.health().await.to_string();
     assert!(!health().await.contains("clock"));
+
     assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
     let guest = Guest::new(&cluster, key("n2"));
-    let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
-    link.send_reliable(Guest::hello_at("n2", 1, Some(in_seconds(605)))).await.unwrap();
-    link.receive_first(HELLO_BYTES_MAX).await.unwrap();
+    let _link = guest.connect(Guest::hello_at("n2", 1, Some(in_seconds(605)))).await;
+
+    // The peer is 605 s ahead. The last digit depends on the time that the test takes.
     until("the skew is reported", async || health().await.contains("the clock of this machine is 60")).await;
     assert!(health().await.contains(" s behind those of most members"), "{}", health().await);
 }
@@ -398,13 +454,15 @@ async fn clock_skew_is_reported_in_the_health_status() {
 #[tokio::test]
 async fn a_stalled_member_does_not_slow_down_the_others() {
     let cluster = Cluster::default();
-    let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
+    let one = cluster.start("n1", &[]);
+    let two = cluster.start("n2", &["n1"]);
     all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+
+    // The third member never reads from its connection.
     let guest = Guest::new(&cluster, key("n3"));
-    let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
-    link.send_reliable(Guest::hello("n3")).await.unwrap();
-    link.receive_first(HELLO_BYTES_MAX).await.unwrap();
+    let _link = guest.connect(Guest::hello("n3")).await;
     assert_eq!(one.ask(json!({"type": "join", "node_id": "n3"})).await["type"], "join_ok");
+
     // Each round sends to both peers, so the guest's queue fills up.
     let mut count = 0;
     while one.counts.get(Count::QueueFull) == 0 {
@@ -413,6 +471,7 @@ async fn a_stalled_member_does_not_slow_down_the_others() {
         count += 1;
         assert!(count < 10_000, "the queue to a member that never reads should fill up");
     }
+
     let all: Vec<_> = (0..count).collect();
     until("the other member has everything", async || two.values().await == all).await;
 }
@@ -424,6 +483,8 @@ async fn clients_may_share_an_id_and_init_is_rejected() {
     let handle = &one.handle;
     let line = |body: Value| json!({"src": "c1", "dest": "n1", "body": body}).to_string().into_bytes();
     let ask = async |line: &[u8]| handle.lines(stream::iter([line])).collect::<Vec<_>>().await.pop();
+
+    // All of these concurrent requests have the same `src` and `msg_id`.
     let echo = |at: usize| line(json!({"type": "echo", "msg_id": 1, "echo": at}));
     let replies = futures_util::future::join_all((0..50).map(|at| {
         let line = echo(at);
@@ -436,11 +497,13 @@ async fn clients_may_share_an_id_and_init_is_rejected() {
         );
         assert!(text.starts_with(&expected) && text.ends_with("}}\n"), "{text}");
     }
+
     for kind in ["init", "topology"] {
         let refused = one.ask(json!({"type": kind, "node_id": "n1", "node_ids": ["n1"]})).await;
-        assert_eq!(refused["code"], 10);
+        assert_eq!(refused["code"], NOT_SUPPORTED);
         assert!(refused["text"].as_str().unwrap().contains("`join`"), "{refused}");
     }
+
     // Replies and garbage get no answer. A malformed envelope gets the core's error.
     assert_eq!(ask(&line(json!({"type": "echo", "msg_id": 1, "in_reply_to": 5, "echo": 1}))).await, None);
     assert_eq!(ask(b"hello").await, None);
@@ -451,30 +514,36 @@ async fn clients_may_share_an_id_and_init_is_rejected() {
 
 #[tokio::test]
 async fn a_long_value_is_accepted_once_all_members_support_it() {
-    let long = |config: &mut Config| {
+    const LONG_BYTES: usize = 60_000;
+    const DEFAULT_BYTES: usize = 256;
+    let allow_long_values = |config: &mut Config| {
         let limits = config.core.limits.unwrap();
         config.core.limits =
-            Some(Limits { text_bytes: 60_000, payload_bytes: 480_000, store_text_bytes: 1 << 20, ..limits });
+            Some(Limits { text_bytes: LONG_BYTES, payload_bytes: 8 * LONG_BYTES, store_text_bytes: 1 << 20, ..limits });
     };
     let write = |bytes: usize| json!({"type": "write", "key": "k", "value": "x".repeat(bytes)});
-    for all_take_it in [true, false] {
+
+    for all_support_it in [true, false] {
         let cluster = Cluster::default();
-        let one = cluster.start_with("n1", &[], long);
+        let one = cluster.start_with("n1", &[], allow_long_values);
         let two = cluster.start_with("n2", &["n1"], |config| {
-            if all_take_it {
-                long(config);
+            if all_support_it {
+                allow_long_values(config);
             }
         });
         all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+
         let written = one.ask(write(50_000)).await;
-        if all_take_it {
+
+        if all_support_it {
             assert_eq!(written["type"], "write_ok", "{written}");
-            let has_it = async || two.ask(json!({"type": "kv_read", "key": "k"})).await["type"] == "kv_read_ok";
-            until("the write is replicated", has_it).await;
-            assert_eq!(one.ask(write(60_001)).await["code"], 12);
+            let has_value = async || two.ask(json!({"type": "kv_read", "key": "k"})).await["type"] == "kv_read_ok";
+            until("the write is replicated", has_value).await;
+            assert_eq!(one.ask(write(LONG_BYTES + 1)).await["code"], MALFORMED_REQUEST);
         } else {
-            assert!(written["code"] == 12 && written["text"].as_str().unwrap().contains("256"), "{written}");
-            assert_eq!(one.handle.status().peers().text_limit, Some((256, "n2".into())));
+            assert_eq!(written["code"], MALFORMED_REQUEST, "{written}");
+            assert!(written["text"].as_str().unwrap().contains(&DEFAULT_BYTES.to_string()), "{written}");
+            assert_eq!(one.handle.status().peers().text_limit, Some((DEFAULT_BYTES, "n2".into())));
         }
         assert_eq!(one.ask(write(50)).await["type"], "write_ok");
     }
@@ -489,19 +558,28 @@ async fn subscribers_receive_reachability_and_labels() {
     let _two = cluster.start_with("n2", &["n1"], |config| {
         config.labels = labels;
     });
-    let mut until = async |reachable: bool, ready: bool| {
-        let expected = json!({"change": "reached", "name": "n2", "reachable": reachable, "ready": ready, "labels": {"zone": "\"a\""}});
-        while serde_json::from_str::<Value>(&changes.recv().await.unwrap()).unwrap() != expected {}
+    let mut await_change = async |mut expected: Value| {
+        expected["change"] = "reached".into();
+        expected["name"] = "n2".into();
+        expected["labels"] = json!({"zone": "\"a\""});
+        loop {
+            let change = changes.recv().await.unwrap();
+            if serde_json::from_str::<Value>(&change).unwrap() == expected {
+                return;
+            }
+        }
     };
-    until(true, true).await;
+    await_change(json!({"reachable": true, "ready": true})).await;
+
     cluster.network.cut_off(key("n2"));
-    until(false, false).await;
+    await_change(json!({"reachable": false, "ready": false})).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn subscribers_do_not_see_the_storage_encoding() {
     let node = Cluster::default().start("n1", &[]);
     let mut changes = node.handle.events();
+
     for body in [
         json!({"type": "counter_add", "counter": "jobs", "delta": 1}),
         json!({"type": "set_add", "set": "s", "element": "e"}),
@@ -512,6 +590,8 @@ async fn subscribers_do_not_see_the_storage_encoding() {
         let reply = node.ask(body).await;
         assert_ne!(reply["type"], "error", "{reply}");
     }
+
+    // Only the plain key is reported, and its value has no TTL prefix.
     for value in [json!("x"), json!(null)] {
         let change: Value = serde_json::from_str(&changes.recv().await.unwrap()).unwrap();
         assert_eq!(change, json!({"change": "store", "key": "lease", "value": value, "by": "n1"}));
@@ -525,25 +605,30 @@ async fn a_batch_applies_in_order_and_each_write_has_its_own_result() {
     let add = |delta| Op::CounterAdd { name: "jobs".into(), delta };
     let reserved = Op::Put { key: "\u{fdd0}cjobs".into(), value: Stored::Int(1), ttl_ms: Some(30_000) };
     let ops = vec![add(5), reserved, Op::CounterDelete { name: "jobs".into() }, add(2)];
+
     let mut results = Vec::new();
     for pending in node.handle.submit_batch(ops).await.unwrap() {
         results.push(pending.committed().await.map(|receipt| receipt.counter).map_err(|error| error.code()));
     }
-    assert_eq!(results, [Ok(5), Err(Some(12)), Ok(0), Ok(2)]);
+
+    assert_eq!(results, [Ok(5), Err(Some(MALFORMED_REQUEST)), Ok(0), Ok(2)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_node_fails_when_either_task_ends() {
     for is_replica in [true, false] {
         let node = Cluster::default().start("n1", &[]);
+
         if is_replica {
             assert_eq!(node.handle.query::<()>(|_, _| panic!("a bug")).await, Err(OpError::Unanswered));
         } else {
             node.handle.0.peer_commands.send(crate::peers::PeerCommand::Stop).await.unwrap();
         }
+
         let outcome = node.handle.status().stopped().await;
         assert!(matches!(outcome, Err(Error::Internal(_))), "{outcome:?}");
-        assert!(node.handle.health().await.problem.is_some() && node.handle.status().readiness().is_err());
+        assert!(node.handle.health().await.problem.is_some());
+        assert!(node.handle.status().readiness().is_err());
         assert_eq!(node.handle.execute(Op::Delete { key: "key".into() }).await, Err(OpError::Stopping));
     }
 }

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::key;
-use super::world::{NAMES, World};
+use super::world::{Disks, NAMES, World};
 use crate::config::Config;
 use crate::memory::eviction::Policy;
 use crate::memory::{Memory, MemoryOptions};
@@ -30,8 +30,10 @@ static VALUE: [u8; 720_000] = [b'v'; 720_000];
 fn configure(config: &mut Config) {
     let options = MemoryOptions { max_memory: Some(40 << 20), ..Default::default() };
     config.memory = config.core.limits.as_mut().map(|limits| Memory::derive(options, limits));
-    (config.eviction, config.core.config.strategy) = (Policy::VolatileLru, Strategy::Relay);
-    (config.core.config.gossip_interval_ms, config.core.adaptive_interval) = (None, true);
+    config.eviction = Policy::VolatileLru;
+    config.core.config.strategy = Strategy::Relay;
+    config.core.config.gossip_interval_ms = None;
+    config.core.adaptive_interval = true;
     // As with the default budget, the window of unconfirmed changes has the size of four messages.
     config.core.config.max_message_bytes = 256 << 10;
 }
@@ -49,6 +51,7 @@ fn huge_transaction() -> Vec<Vec<&'static [u8]>> {
     vec![words("MULTI"), set("a", VALUE.len()), words("COPY a b REPLACE"), words("COPY a c REPLACE"), words("EXEC")]
 }
 
+/// Runs a pipeline, in which no command may return an error.
 async fn succeed(port: &Port, commands: &[Vec<&[u8]>]) {
     for (command, reply) in commands.iter().zip(port.clone().pipeline(commands).await) {
         let is_right = reply.starts_with(['+', ':', '*', '\0']) && !reply.contains(" -");
@@ -60,11 +63,15 @@ async fn succeed(port: &Port, commands: &[Vec<&[u8]>]) {
 async fn rebuild_leaderboards(port: Port, acknowledged: Arc<AtomicUsize>) {
     let add = |score, count| (0..count).fold("ZADD board".to_owned(), |line, at| line + &format!(" {score} {at}"));
     for score in (0..).step_by(2) {
-        let (all, some) = (add(score, MEMBERS), add(score + 1, UPDATED));
+        let all = add(score, MEMBERS);
+        let some = add(score + 1, UPDATED);
         let transaction = ["MULTI", "DEL board", &all, "EXEC"].map(words);
+
         // Short requests share a batch, so the scores change before the transaction is sent.
-        let (front, back) = ([set("front", 200_000)], ["COPY report back REPLACE", &some].map(words));
+        let front = [set("front", 200_000)];
+        let back = ["COPY report back REPLACE", &some].map(words);
         succeed(&port, &[&front[..], &transaction, &back].concat()).await;
+
         acknowledged.store(score + 1, Relaxed);
         sleep(SECOND / 4).await;
     }
@@ -73,6 +80,8 @@ async fn rebuild_leaderboards(port: Port, acknowledged: Arc<AtomicUsize>) {
 /// Starts the clients of the primary. None of them ends unless it fails.
 fn start_clients(world: &World, primary: usize, acknowledged: &Arc<AtomicUsize>) -> Vec<JoinHandle<()>> {
     let process = world.processes[primary].as_ref().unwrap();
+
+    // Such a client repeats its commands after each pause, and fails if they take longer than the limit.
     let repeat = |commands: Vec<Vec<&'static [u8]>>, pause, limit| {
         let port = process.port.clone();
         process.runtime.spawn(async move {
@@ -83,6 +92,7 @@ fn start_clients(world: &World, primary: usize, acknowledged: &Arc<AtomicUsize>)
             }
         })
     };
+
     let read_slowly = async |port: Port| {
         sleep(2 * SECOND).await;
         let mut stream = port.connect();
@@ -100,21 +110,35 @@ fn start_clients(world: &World, primary: usize, acknowledged: &Arc<AtomicUsize>)
         repeat(huge_transaction(), 2 * SECOND, Duration::MAX),
         process.runtime.spawn(rebuild_leaderboards(process.port.clone(), Arc::clone(acknowledged))),
     ];
-    clients.extend((0..12).map(|_| process.runtime.spawn(read_slowly(process.port.clone()))));
+    for _ in 0..12 {
+        clients.push(process.runtime.spawn(read_slowly(process.port.clone())));
+    }
     clients
 }
 
-fn start(size: usize, has_disks: bool, is_full: bool, seed: u64) -> World {
-    let mut world = World::new(size, has_disks, seed);
+/// How much the nodes store at the start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Store {
+    NearlyEmpty,
+    /// Further writes evict keys, and little memory is left for messages.
+    Full,
+}
+
+fn start(size: usize, disks: Disks, store: Store, seed: u64) -> World {
+    let mut world = World::new(size, disks, seed);
     world.configure = configure;
     world.restart(0..size);
+
     let primary = world.primaries()[0];
     world.ask(primary, "ZADD level-2 1 a\nSETRANGE row 20000 x\nSETRANGE report 700000 x");
-    for page in 0..if is_full { 24 } else { 0 } {
-        assert_eq!(world.ask(primary, &format!("SETRANGE {page} 850000 x\nEXPIRE {page} 999")), ":1");
+    if store == Store::Full {
+        for page in 0..24 {
+            assert_eq!(world.ask(primary, &format!("SETRANGE {page} 850000 x\nEXPIRE {page} 999")), ":1");
+        }
     }
     world.run(1);
-    NAMES.iter().for_each(|name| world.cluster.network.set_bandwidth(key(name), 10_000_000));
+
+    world.set_all_bandwidths(10_000_000);
     world
 }
 
@@ -130,15 +154,18 @@ fn succeed_within(world: &mut World, seconds: u64, commands: Vec<Vec<&'static [u
 
 #[test]
 fn writes_overtake_a_long_published_message() {
-    let mut world = start(3, false, false, 0);
+    let mut world = start(3, Disks::Off, Store::NearlyEmpty, 0);
     let received = Arc::new(AtomicUsize::new(0));
-    let (process, count) = (world.processes[1].as_ref().unwrap(), Arc::clone(&received));
-    process.node.handle.messenger().listen(Topic::Publish, move |_, body| {
+    let count = Arc::clone(&received);
+    world.node(1).handle.messenger().listen(Topic::Publish, move |_, body| {
         count.fetch_add(body.ends_with(&VALUE).into(), Relaxed);
     });
+
+    // At this rate, the message takes nearly five seconds.
     world.cluster.network.set_bandwidth(key(NAMES[0]), 150_000);
     succeed_within(&mut world, 2, vec![vec![b"PUBLISH", b"video", &VALUE]]);
     succeed_within(&mut world, 2, vec![words("INCR visits")]);
+
     assert_eq!(received.load(Relaxed), 0);
     world.until(10, |_| received.load(Relaxed) == 1);
 }
@@ -146,7 +173,7 @@ fn writes_overtake_a_long_published_message() {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn two_slow_followers_of_five_members_do_not_delay_a_huge_write() {
-    let mut world = start(5, false, true, 0);
+    let mut world = start(5, Disks::Off, Store::Full, 0);
     for slow in [[1, 2], [3, 4], [1, 3]] {
         for (at, name) in NAMES.iter().enumerate() {
             world.cluster.network.set_bandwidth(key(name), if slow.contains(&at) { 200_000 } else { 10_000_000 });
@@ -162,20 +189,28 @@ fn a_slow_link_and_slow_clients_delay_no_others_and_a_crash_tears_nothing() {
     // Any 16 consecutive seeds cover all configurations.
     for seed in seeds(16) {
         let [has_five, has_disks, is_full, is_broken] = [1, 2, 4, 8].map(|bit| seed & bit > 0);
-        let (_log, size) = (Log::capture(), if has_five { 5 } else { 3 });
-        let mut world = start(size, has_disks, is_full, seed);
-        let (primary, network) = (world.primaries()[0], world.cluster.network.clone());
+        let _log = Log::capture();
+        let size = if has_five { 5 } else { 3 };
+        let disks = if has_disks { Disks::On } else { Disks::Off };
+        let store = if is_full { Store::Full } else { Store::NearlyEmpty };
+        let mut world = start(size, disks, store, seed);
+        let primary = world.primaries()[0];
+        let network = world.cluster.network.clone();
 
+        // One link is slow or broken, and most often one of the primary's.
         let one = if world.below(4) > 0 { primary } else { world.below(size) };
-        let ends = [one, (one + 1 + world.below(size - 1)) % size].map(|at| key(NAMES[at]));
-        network.set_link_bandwidth(ends[0], ends[1], if is_broken { 0 } else { 50_000 << world.below(4) });
+        let other = (one + 1 + world.below(size - 1)) % size;
+        let ends = [one, other].map(|at| key(NAMES[at]));
+        let bandwidth = if is_broken { 0 } else { 50_000 << world.below(4) };
+        network.set_link_bandwidth(ends[0], ends[1], bandwidth);
         let acknowledged = Arc::default();
         let clients = start_clients(&world, primary, &acknowledged);
         world.run(7);
+
         // The crash falls among the messages that carry the next leaderboard.
         let before = acknowledged.load(Relaxed);
         world.until(20, |_| acknowledged.load(Relaxed) > before);
-        (0..4).for_each(|_| world.advance());
+        world.advance_by(4);
         network.silence_after(key(NAMES[primary]), world.below(4 * size));
         world.until(20, |_| network.is_silenced(key(NAMES[primary])));
         world.advance();
@@ -189,10 +224,13 @@ fn a_slow_link_and_slow_clients_delay_no_others_and_a_crash_tears_nothing() {
             network.heal_all();
         }
         world.until(30, |world| !world.primaries().is_empty());
+
+        // The successor has one whole leaderboard, with or without its update, and at least the acknowledged one.
         for _ in 0..5 {
             let board = world.ask(world.primaries()[0], "ZRANGE board 0 -1 WITHSCORES");
-            let scores: Vec<usize> = board.split(' ').step_by(2).skip(1).map(|it| it.parse().unwrap()).collect();
+            let scores: Vec<usize> = board.split(' ').step_by(2).skip(1).map(|score| score.parse().unwrap()).collect();
             assert_eq!(scores.len(), MEMBERS, "{board}");
+
             let latest = scores[MEMBERS - 1];
             assert_eq!(scores, [vec![latest / 2 * 2; MEMBERS - UPDATED], vec![latest; UPDATED]].concat());
             assert!(

@@ -18,12 +18,22 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::protocol::ballot::PrimaryMode;
 use crate::redis::tests::Port;
+use crate::replica::Op;
 
 pub(super) const NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 const STEP: Duration = Duration::from_millis(50);
 pub(super) const STEPS_PER_SECOND: u64 = 20;
+/// The true wall time at step 0.
+const START_WALL_US: u64 = 1_800_000_000_000_000;
 /// The in-memory network has no failure detector, so the test closes silent connections after this time.
 const DETECTION_STEPS: u64 = 4 * STEPS_PER_SECOND;
+
+/// Whether the nodes have data directories.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Disks {
+    On,
+    Off,
+}
 
 pub(super) struct Process {
     pub(super) node: Node,
@@ -36,30 +46,41 @@ pub(super) struct Process {
 pub(super) struct World {
     pub(super) cluster: Cluster,
     pub(super) mode: PrimaryMode,
+    /// Adjusts the configuration of each process that starts.
     pub(super) configure: fn(&mut Config),
+    /// In the order of [`NAMES`]. `None` while a node is down.
     pub(super) processes: Vec<Option<Process>>,
     pub(super) folder: Option<PathBuf>,
     pub(super) clock_offsets_s: [i64; NAMES.len()],
     /// Later than the real time, so that every runtime can advance to it.
     origin: Instant,
     pub(super) step: u64,
+    /// The step of the latest call of [`World::block`].
     blocked_at: Option<u64>,
     random: u64,
 }
 
 impl Drop for World {
     fn drop(&mut self) {
-        for Process { node, .. } in self.processes.drain(..).flatten().filter(|_| std::thread::panicking()) {
-            let (status, readiness) = (node.handle.status(), node.handle.status().readiness());
-            println!("{}: {readiness:?} {:?} {:?}", status.name, node.members(), status.process().election.ballot);
+        if std::thread::panicking() {
+            for Process { node, .. } in self.processes.iter().flatten() {
+                let status = node.handle.status();
+                let readiness = status.readiness();
+                println!("{}: {readiness:?} {:?} {:?}", status.name, node.members(), status.process().election.ballot);
+            }
         }
-        let _ = self.folder.as_ref().map(std::fs::remove_dir_all);
+
+        // The processes end first, so that none writes to the folder while it is removed.
+        self.processes.clear();
+        if let Some(folder) = &self.folder {
+            let _ = std::fs::remove_dir_all(folder);
+        }
     }
 }
 
 impl World {
     /// No process runs yet. All `size` nodes are seeds.
-    pub(super) fn new(size: usize, has_disks: bool, seed: u64) -> Self {
+    pub(super) fn new(size: usize, disks: Disks, seed: u64) -> Self {
         // A simulated crash loses no written data, so real syncs would only take time.
         let parent = if Path::new("/dev/shm").is_dir() { "/dev/shm".into() } else { std::env::temp_dir() };
         Self {
@@ -67,7 +88,8 @@ impl World {
             mode: PrimaryMode::Majority,
             configure: |_| {},
             processes: (0..size).map(|_| None).collect(),
-            folder: has_disks.then(|| parent.join(format!("rumormill-world-{}", RandomState::new().hash_one(0)))),
+            folder: (disks == Disks::On)
+                .then(|| parent.join(format!("rumormill-world-{}", RandomState::new().hash_one(0)))),
             clock_offsets_s: Default::default(),
             origin: Instant::now() + Duration::from_hours(1),
             step: 0,
@@ -76,6 +98,7 @@ impl World {
         }
     }
 
+    /// A random number below `limit`, from a linear congruential generator.
     pub(super) fn below(&mut self, limit: usize) -> usize {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.random >> 33) as usize % limit
@@ -91,28 +114,46 @@ impl World {
 
     /// Starts or resumes a process.
     pub(super) fn revive(&mut self, at: usize) {
-        let (now, size) = (self.now(), self.processes.len());
+        let now = self.now();
         let catch_up = async { advance(now.saturating_duration_since(Instant::now())).await };
         self.cluster.network.heal(key(NAMES[at]));
+
         if let Some(process) = &mut self.processes[at] {
             process.paused_at = None;
             return process.runtime.block_on(catch_up);
         }
+
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        let wall_us = 1_800_000_000_000_000 + self.step * STEP.as_micros() as u64;
-        let wall_us = wall_us.saturating_add_signed(self.clock_offsets_s[at] * 1_000_000);
         let (port, node) = runtime.block_on(async {
             catch_up.await;
-            let node = self.cluster.start_with(NAMES[at], &NAMES[..size], |config| {
-                (config.core.feature_level, config.core.limits) = (2, Some(Heap::LIMITS));
-                (config.core.config.incarnation, config.core.config.gossip_interval_ms) = (wall_us, Some(350));
-                (config.clock, config.primary_mode) = (Clock::simulated(wall_us), self.mode);
-                config.disk = Disk::new(self.folder.clone());
-                (self.configure)(config);
-            });
+            let node = self.start_node(at);
             (Port::open(node.handle.clone()), node)
         });
         self.processes[at] = Some(Process { node, port, runtime, paused_at: None });
+    }
+
+    /// Must be called inside the runtime of the new process.
+    fn start_node(&self, at: usize) -> Node {
+        let true_wall_us = START_WALL_US + self.step * STEP.as_micros() as u64;
+        let wall_us = true_wall_us.saturating_add_signed(self.clock_offsets_s[at] * 1_000_000);
+
+        self.cluster.start_with(NAMES[at], &NAMES[..self.processes.len()], |config| {
+            config.core.feature_level = 2;
+            config.core.limits = Some(Heap::LIMITS);
+            config.core.config.incarnation = wall_us;
+            config.core.config.gossip_interval_ms = Some(350);
+            config.clock = Clock::simulated(wall_us);
+            config.primary_mode = self.mode;
+            config.disk = Disk::new(self.folder.clone());
+            (self.configure)(config);
+        })
+    }
+
+    /// Starts or resumes the first `size` processes.
+    pub(super) fn revive_first(&mut self, size: usize) {
+        for at in 0..size {
+            self.revive(at);
+        }
     }
 
     pub(super) fn crash(&mut self, at: usize) {
@@ -121,7 +162,9 @@ impl World {
     }
 
     pub(super) fn pause(&mut self, at: usize) {
-        self.processes[at].iter_mut().for_each(|it| it.paused_at = it.paused_at.or(Some(self.step)));
+        if let Some(process) = &mut self.processes[at] {
+            process.paused_at.get_or_insert(self.step);
+        }
     }
 
     /// Silently blocks the directions that `is_blocked` selects, and no others.
@@ -133,15 +176,22 @@ impl World {
         self.blocked_at = Some(self.step);
     }
 
+    /// Lets each process that is not paused run for one step.
     pub(super) fn advance(&mut self) {
         self.step += 1;
-        let (now, step, network) = (self.now(), self.step, &self.cluster.network);
+        let now = self.now();
+        let step = self.step;
+        let network = &self.cluster.network;
+
+        // A partition without groups only closes the connections that are blocked.
         if self.blocked_at.is_some_and(|since| step == since + DETECTION_STEPS) {
             network.partition(std::iter::empty());
         }
+
         for (slot, name) in self.processes.iter_mut().zip(NAMES) {
             slot.take_if(|process| process.node.handle.status().has_stopped());
             let Some(process) = slot else { continue };
+
             let _span = tracing::info_span!("node", name, step).entered();
             match process.paused_at {
                 Some(since) if step == since + DETECTION_STEPS => network.cut_off(key(name)),
@@ -151,6 +201,25 @@ impl World {
         }
     }
 
+    pub(super) fn advance_by(&mut self, steps: u64) {
+        for _ in 0..steps {
+            self.advance();
+        }
+    }
+
+    /// Limits the connections of every node.
+    pub(super) fn set_all_bandwidths(&self, bytes_per_second: u64) {
+        for name in NAMES {
+            self.cluster.network.set_bandwidth(key(name), bytes_per_second);
+        }
+    }
+
+    /// Queues a write as the library does, and does not wait for its result.
+    pub(super) fn submit(&self, at: usize, op: Op) {
+        drop(self.node(at).handle.try_submit(op));
+    }
+
+    /// The processes that consider themselves the primary.
     pub(super) fn primaries(&self) -> Vec<usize> {
         let serves = |process: &Process| process.node.handle.status().process().election.term_ended.is_some();
         (0..self.processes.len()).filter(|at| self.processes[*at].as_ref().is_some_and(serves)).collect()
@@ -159,7 +228,15 @@ impl World {
     /// Starts nodes, and waits until all running nodes are the voters.
     #[track_caller]
     pub(super) fn restart(&mut self, nodes: impl IntoIterator<Item = usize>) {
-        nodes.into_iter().for_each(|at| self.revive(at));
+        for at in nodes {
+            self.revive(at);
+        }
+        self.settle();
+    }
+
+    /// Waits until all running nodes are the voters.
+    #[track_caller]
+    pub(super) fn settle(&mut self) {
         self.until(120, Self::is_settled);
     }
 
@@ -173,7 +250,7 @@ impl World {
     }
 
     pub(super) fn run(&mut self, seconds: u64) {
-        (0..seconds * STEPS_PER_SECOND).for_each(|_| self.advance());
+        self.advance_by(seconds * STEPS_PER_SECOND);
     }
 
     pub(super) fn is_ready(&self, at: usize) -> bool {
@@ -182,19 +259,21 @@ impl World {
 
     /// Whether all running nodes are ready, reach a primary, and know that they are the voters.
     pub(super) fn is_settled(&self) -> bool {
-        let nodes = || self.processes.iter().flatten().map(|process| process.node.handle.status());
-        let standings = nodes().map(|it| it.process().election.ballot.standing.clone());
+        let statuses = || self.processes.iter().flatten().map(|process| process.node.handle.status());
+        let standings = statuses().map(|status| status.process().election.ballot.standing.clone());
         let Some(standings) = standings.collect::<Option<Vec<_>>>() else { return false };
+
         self.primaries().len() == 1
-            && nodes().zip(&standings).all(|(status, it)| {
+            && statuses().zip(&standings).all(|(status, standing)| {
                 status.readiness().is_ok()
                     && status.primary().is_some()
-                    && it.voters == standings[0].voters
-                    && it.voters.includes(&status.name, it.storage)
-                    && it.voters.names().count() == standings.len()
+                    && standing.voters == standings[0].voters
+                    && standing.voters.includes(&status.name, standing.storage)
+                    && standing.voters.names().count() == standings.len()
             })
     }
 
+    /// Sends Redis commands, one per line, on a new connection. Returns `None` if the node is down.
     pub(super) fn send(&self, at: usize, command: &str) -> Option<JoinHandle<String>> {
         self.processes[at].as_ref().map(|process| process.runtime.spawn(process.port.clone().ask(command.into())))
     }

@@ -16,32 +16,41 @@ const TTL: Duration = Duration::from_mins(30);
 /// Restarts one of three nodes once for each clock error, and checks that a key keeps its deadline on all of them.
 async fn restart_with(name: &str, errors_s: &[i64]) {
     let folder = std::env::temp_dir().join(format!("rumormill-clock-{name}-{}", std::process::id()));
-    let (cluster, true_clock) = (Cluster::default(), Clock::simulated(in_seconds(0)));
+    let cluster = Cluster::default();
+    let true_clock = Clock::simulated(in_seconds(0));
     let start = |name: &str, error_s: i64| {
         cluster.start_with(name, if name == "n1" { &[] } else { &["n1"] }, |config| {
             let wall_us = true_clock.wall_us().saturating_add_signed(error_s * 1_000_000);
-            (config.core.feature_level, config.core.limits, config.is_embedded) = (2, None, true);
-            (config.core.config.incarnation, config.core.config.gossip_interval_ms) = (wall_us, Some(350));
-            (config.clock, config.disk) = (Clock::simulated(wall_us), Disk::new(Some(folder.clone())));
+            config.core.feature_level = 2;
+            config.core.limits = None;
+            config.core.config.incarnation = wall_us;
+            config.core.config.gossip_interval_ms = Some(350);
+            config.is_embedded = true;
+            config.clock = Clock::simulated(wall_us);
+            config.disk = Disk::new(Some(folder.clone()));
         })
     };
+
     let mut nodes: [Node; 3] = ["n1", "n2", "n3"].map(|name| start(name, 0));
     sleep(Duration::from_secs(5)).await;
     let put = Op::Put { key: SESSION.into(), value: Stored::Int(1), ttl_ms: Some(TTL.as_millis() as u64) };
     nodes[0].handle.execute(put).await.unwrap();
     let written_at = tokio::time::Instant::now();
+
     for error_s in errors_s {
         sleep(Duration::from_secs(2)).await;
         nodes[2].stop().await;
         nodes[2] = start("n3", *error_s);
     }
     sleep(Duration::from_secs(20)).await;
-    let (expected, ttls) =
-        (TTL.saturating_sub(written_at.elapsed()), nodes.each_ref().map(|it| it.handle.index().ttl(SESSION)));
+
+    let expected = TTL.saturating_sub(written_at.elapsed());
+    let ttls = nodes.each_ref().map(|node| node.handle.index().ttl(SESSION));
     for node in nodes {
         node.stop().await;
     }
     std::fs::remove_dir_all(folder).unwrap();
+
     let is_kept = |ttl: &Option<Duration>| ttl.is_some_and(|ttl| ttl.abs_diff(expected) < Duration::from_secs(10));
     assert!(ttls.iter().all(is_kept), "{ttls:?} should be about {expected:?}");
 }
