@@ -288,14 +288,23 @@ impl Election {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::ballot::{Standing, VoterSet};
+    use crate::protocol::ballot::{ConfirmedRound, Standing, VoterSet};
 
     /// Three members that exchange their ballots instantly, and store each other's changes unless `lags` is set.
     struct Trio {
         nodes: [Election; 3],
         views: [View; 3],
+        /// The broken links, each with its lower end first.
         cut: Vec<(usize, usize)>,
         lags: bool,
+    }
+
+    /// The result of [`Trio::run`].
+    #[derive(Debug, Default, PartialEq)]
+    struct Outcome {
+        /// The nodes that execute commands afterwards.
+        serving: Vec<usize>,
+        withdrawals: Vec<Withdrawal>,
     }
 
     fn node(at: usize) -> Election {
@@ -315,62 +324,83 @@ mod tests {
             Self { nodes: [0, 1, 2].map(node), views, cut: Vec::new(), lags: false }
         }
 
-        /// Returns the nodes that execute afterwards, and the withdrawals.
-        fn run(&mut self, seconds: u64) -> (Vec<usize>, Vec<Withdrawal>) {
+        /// Lets the nodes take turns, each with ten steps per second.
+        fn run(&mut self, seconds: u64) -> Outcome {
             let mut withdrawals = Vec::new();
-            for at in (0..3).cycle().take(30 * seconds as usize) {
-                let others =
-                    (0..3).filter(|other| *other != at && !self.cut.contains(&(at.min(*other), at.max(*other))));
-                let stores = |offered: &Frontiers| offered.iter().all(|row| self.views[at].stored.contains(row));
-                let link = |Election { name, ballot, .. }: &Election| Link {
-                    name: Arc::clone(name),
-                    is_received: ballot.offered.as_ref().is_some_and(stores) && !self.lags,
-                    ballot: ballot.clone().into(),
-                };
-                self.views[at].links = others.map(|other| link(&self.nodes[other])).collect();
-                self.views[at].uptime += Duration::from_millis(100);
-                withdrawals.extend(self.nodes[at].step(&self.views[at]));
+            for _ in 0..10 * seconds {
+                for at in 0..3 {
+                    self.views[at].links = self.links_of(at);
+                    self.views[at].uptime += Duration::from_millis(100);
+                    let withdrawal = self.nodes[at].step(&self.views[at]);
+                    withdrawals.extend(withdrawal);
+                }
             }
-            ((0..3).filter(|at| self.nodes[*at].term().is_some()).collect(), withdrawals)
+
+            let serving = (0..3).filter(|at| self.nodes[*at].term().is_some()).collect();
+            Outcome { serving, withdrawals }
+        }
+
+        fn links_of(&self, at: usize) -> Vec<Link> {
+            let is_linked = |other: &usize| *other != at && !self.cut.contains(&(at.min(*other), at.max(*other)));
+            let stores = |offered: &Frontiers| offered.iter().all(|row| self.views[at].stored.contains(row));
+            let link = |Election { name, ballot, .. }: &Election| Link {
+                name: Arc::clone(name),
+                is_received: ballot.offered.as_ref().is_some_and(stores) && !self.lags,
+                ballot: ballot.clone().into(),
+            };
+            (0..3).filter(is_linked).map(|other| link(&self.nodes[other])).collect()
         }
     }
 
     #[test]
     fn a_candidate_serves_only_when_it_stores_the_changes_of_its_followers() {
         let mut trio = Trio { lags: true, ..Trio::new() };
-        assert!(trio.run(20).0.is_empty());
+        assert!(trio.run(20).serving.is_empty());
+
         trio.lags = false;
-        assert_eq!(trio.run(1).0, [0]);
+        assert_eq!(trio.run(1).serving, [0]);
     }
 
     #[test]
     fn a_primary_withdraws_permanently_once_its_changes_are_replicated() {
         let mut trio = Trio::new();
-        assert_eq!(trio.run(1).0, [0]);
-        (trio.lags, trio.views[0].is_ready) = (true, false);
-        assert_eq!(trio.run(4), (vec![], vec![]));
+        assert_eq!(trio.run(1).serving, [0]);
+
+        // The primary stops executing, but keeps its claim while the others are missing its changes.
+        trio.lags = true;
+        trio.views[0].is_ready = false;
+        assert_eq!(trio.run(WAIT_TIMEOUT.as_secs() - 1), Outcome::default());
+
         trio.lags = false;
-        assert_eq!(trio.run(1), (vec![1], vec![Withdrawal::HandedOver]));
+        assert_eq!(trio.run(1), Outcome { serving: vec![1], withdrawals: vec![Withdrawal::HandedOver] });
+
+        // It does not displace its successor.
         trio.views[0].is_ready = true;
-        assert_eq!(trio.run(20), (vec![1], vec![]));
-        (trio.lags, trio.views[1].is_ready) = (true, false);
-        assert_eq!(trio.run(6).1, [Withdrawal::Unconfirmed]);
+        assert_eq!(trio.run(20), Outcome { serving: vec![1], withdrawals: vec![] });
+
+        // A hand-over that cannot complete times out.
+        trio.lags = true;
+        trio.views[1].is_ready = false;
+        assert_eq!(trio.run(WAIT_TIMEOUT.as_secs() + 1).withdrawals, [Withdrawal::Unconfirmed]);
     }
 
     #[test]
     fn after_a_torn_transfer_the_latest_confirmation_wins() {
+        // Node 1 has the lower name, and node 2 has confirmed the latest round.
         for (is_incomplete, successor) in [(false, 1), (true, 2)] {
             let mut trio = Trio::new();
-            assert_eq!(trio.run(1).0, [0]);
+            assert_eq!(trio.run(1).serving, [0]);
+
             let set: VoterSet = trio.nodes.iter().map(|node| (Arc::clone(&node.name), 1)).collect();
             for at in 0..3 {
-                let confirmed = Some((1, at as u64));
+                let confirmed = Some(ConfirmedRound { term: 1, id: at as u64 }.into());
                 trio.nodes[at].ballot.standing =
                     Some(Standing { storage: 1, is_incomplete, confirmed, ..Standing::default() });
                 trio.views[at].voters = Some(Arc::new(Voters { rank: (1, 1), old: set.clone(), new: set.clone() }));
             }
+
             trio.cut = vec![(0, 1), (0, 2)];
-            assert_eq!(trio.run(1).0, [successor]);
+            assert_eq!(trio.run(1).serving, [successor]);
         }
     }
 
@@ -378,37 +408,50 @@ mod tests {
     fn one_broken_link_changes_nothing_and_an_isolated_primary_withdraws() {
         let mut trio = Trio::new();
         trio.run(1);
+
         trio.cut = vec![(0, 2)];
-        assert_eq!(trio.run(20), (vec![0], vec![]));
+        assert_eq!(trio.run(20), Outcome { serving: vec![0], withdrawals: vec![] });
+
         trio.cut.push((0, 1));
-        assert_eq!(trio.run(1), (vec![1], vec![Withdrawal::Deposed]));
+        assert_eq!(trio.run(1), Outcome { serving: vec![1], withdrawals: vec![Withdrawal::Deposed] });
     }
 
     #[test]
     fn a_restarted_neighbour_waits_out_the_lease_of_its_previous_process() {
         let mut trio = Trio::new();
         trio.run(1);
-        (trio.nodes[1], trio.views[1].uptime) = (node(1), Duration::ZERO);
+
+        // Node 1 restarts, and its new process cannot reach the primary.
+        trio.nodes[1] = node(1);
+        trio.views[1].uptime = Duration::ZERO;
         trio.cut = vec![(0, 1), (0, 2)];
-        assert!(trio.run(4).0.is_empty());
-        assert_eq!(trio.run(2).0, [1]);
+
+        assert!(trio.run(SETTLE_TIME.as_secs() - 1).serving.is_empty());
+        assert_eq!(trio.run(2).serving, [1]);
     }
 
     #[test]
     fn nobody_waits_for_an_offered_change_that_was_rolled_back() {
-        // The follower's row keeps an earlier change, or becomes empty.
-        for durable in [vec![(7, 4)], vec![]] {
-            let mut trio = Trio { cut: vec![(0, 2), (1, 2)], ..Trio::new() };
-            (trio.views[0].stored, trio.views[1].stored) = (durable.clone(), vec![(7, 5)]);
-            assert!(trio.run(20).0.is_empty());
-            trio.views[1].stored.clone_from(&durable);
-            assert_eq!(trio.run(1).0, [0]);
+        const FOLLOWERS_ROW: u64 = 7;
+        const PRIMARYS_ROW: u64 = 8;
 
-            trio.views[0].stored.push((8, 1));
+        // The follower's row keeps an earlier change, or becomes empty.
+        for durable in [vec![(FOLLOWERS_ROW, 4)], vec![]] {
+            // The candidate needs its only follower, which offers a staged change and then rolls it back.
+            let mut trio = Trio { cut: vec![(0, 2), (1, 2)], ..Trio::new() };
+            trio.views[0].stored.clone_from(&durable);
+            trio.views[1].stored = vec![(FOLLOWERS_ROW, 5)];
+            assert!(trio.run(20).serving.is_empty());
+            trio.views[1].stored.clone_from(&durable);
+            assert_eq!(trio.run(1).serving, [0]);
+
+            // The same happens to the offer of a primary that hands over.
+            trio.views[0].stored.push((PRIMARYS_ROW, 1));
             trio.views[0].is_resigning = true;
-            assert_eq!(trio.run(1), (vec![], vec![]));
-            (trio.views[0].stored, trio.views[0].is_ready) = (durable, false);
-            assert_eq!(trio.run(1).1, [Withdrawal::HandedOver]);
+            assert_eq!(trio.run(1), Outcome::default());
+            trio.views[0].stored = durable;
+            trio.views[0].is_ready = false;
+            assert_eq!(trio.run(1).withdrawals, [Withdrawal::HandedOver]);
         }
     }
 }

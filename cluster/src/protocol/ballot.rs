@@ -264,8 +264,11 @@ mod tests {
 
     #[test]
     fn a_quorum_of_each_set_is_a_majority_with_its_storage_or_all_names() {
+        // Each letter is a voter, which was recorded with the storage 1.
         let set = |names: &str| names.chars().map(|name| (name.to_string().into(), 1)).collect();
         let voters = Voters { rank: (1, 1), old: set("abc"), new: set("cde") };
+
+        // The voters in `kept` answer with that storage, and those in `wiped` with another one.
         for (kept, wiped, reached) in [("bcd", "", 1), ("abc", "", 0), ("cde", "", 0), ("cd", "b", 0), ("cd", "ab", 1)]
         {
             let storage = |name: &str| kept.contains(name).then_some(1).or(wiped.contains(name).then_some(2));

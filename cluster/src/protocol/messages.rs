@@ -319,12 +319,16 @@ mod tests {
     async fn queued_messages_share_a_frame_in_order() {
         let messenger = Messenger::new(&Arc::default());
         let (registration, outgoing) = register(&messenger, 1);
+
         for body in [&b"a"[..], b""] {
             let memory = Reservation::new(&Pool::new(0), Direction::Output);
             assert_eq!(messenger.broadcast_after(AFTER, Publication::new(&[body]), memory, QUEUED_BYTES_MAX), body);
         }
         drop(registration);
+
         let frame = outgoing.next_frame().await.unwrap();
+
+        // The marker, the topic, the length 17, the epoch, the sequence number, and the first body.
         assert_eq!(&frame[..23], b"!\x01\x11\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0a");
         let messages: Vec<_> = parse_frame(&frame).unwrap().map(|message| (message.after, message.body)).collect();
         assert_eq!(messages, [(Some(AFTER), &b"a"[..]), (Some(AFTER), b"")]);
@@ -334,22 +338,34 @@ mod tests {
     #[tokio::test]
     async fn a_full_queue_drops_and_counts_until_it_drains() {
         let counts = Arc::default();
-        let (messenger, body) = (Messenger::new(&counts), vec![0; BODY_BYTES_MAX + 1]);
+        let messenger = Messenger::new(&counts);
         let (_registration, outgoing) = register(&messenger, 1);
-        assert!(!messenger.send("n2", Topic::Publish, &body));
-        assert_eq!((0..10).filter(|_| messenger.send("n2", Topic::Publish, &body[1..])).count(), 7);
+        let oversized = vec![0; BODY_BYTES_MAX + 1];
+        let largest = &oversized[1..];
+        assert!(!messenger.send("n2", Topic::Publish, &oversized));
+
+        // Seven bodies of slightly more than 1 MiB fit into the queue's 8 MiB.
+        let accepted = [(); 10].map(|()| messenger.send("n2", Topic::Publish, largest));
+        assert_eq!(accepted.iter().filter(|is_accepted| **is_accepted).count(), 7);
         assert_eq!(counts.get(Count::PeerMessageDropped), 3);
-        assert!(outgoing.next_frame().await.unwrap().len() + FRAME_BYTES <= LARGE_ENTRY_BYTES);
-        assert!(messenger.send("n2", Topic::Publish, &body[1..]));
+
+        let frame = outgoing.next_frame().await.unwrap();
+        assert!(frame.len() + FRAME_BYTES <= LARGE_ENTRY_BYTES);
+        assert!(messenger.send("n2", Topic::Publish, largest));
     }
 
     #[tokio::test]
     async fn only_the_latest_connection_of_a_peer_that_accepts_messages_is_used() {
-        let (messenger, peer) = (Messenger::new(&Arc::default()), "n2".into());
-        let (first, second) = (register(&messenger, 1), register(&messenger, 2));
+        let messenger = Messenger::new(&Arc::default());
+        let first = register(&messenger, 1);
+        let second = register(&messenger, 2);
+
         drop(first);
-        assert!(messenger.is_current("n2", 2) && !messenger.is_current("n2", 1));
-        let (_released, outgoing) = messenger.register(&peer, 3, None, Arc::default());
+        assert!(messenger.is_current("n2", 2));
+        assert!(!messenger.is_current("n2", 1));
+
+        // The third connection has no metadata, so its peer accepts no messages.
+        let (_released, outgoing) = messenger.register(&"n2".into(), 3, None, Arc::default());
         drop(second);
         assert!(!messenger.send("n2", Topic::Publish, b"a"));
         assert_eq!(outgoing.next_frame().await, None);
@@ -357,17 +373,23 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stalled_link_takes_few_frames_passes_votes_and_returns_its_memory() {
-        let (messenger, pool) = (Messenger::new(&Arc::default()), Pool::new(0));
+        let messenger = Messenger::new(&Arc::default());
+        let pool = Pool::new(0);
         let (_registration, queue) = register(&messenger, 1);
         for vote in 0..10 {
             let memory = Reservation::new(&pool, Direction::Output);
             messenger.broadcast_after(AFTER, Publication::new(&[&vec![0; 100_000]]), memory, QUEUED_BYTES_MAX);
             messenger.send("n2", Topic::Quorum, &[vote]);
         }
+
+        // The frames are never dropped, as on a link that delivers nothing.
         let in_flight: Vec<_> = std::iter::from_fn(|| queue.next_frame().now_or_never()).collect();
         let votes = queue.next_votes().await.unwrap();
         let votes: Vec<_> = parse_frame(&votes).unwrap().map(|message| message.body[0]).collect();
-        assert_eq!((in_flight.len(), votes), (3, vec![6, 7, 8, 9]));
+        assert_eq!(in_flight.len(), 3, "three frames of two messages each should fill the window");
+        assert_eq!(votes, [6, 7, 8, 9], "only the latest votes should be kept");
+
+        // The other four messages wait until they are stale.
         for waiting in [4, 0] {
             messenger.drop_stale();
             assert_eq!(pool.used() / 100_000, waiting);
@@ -378,10 +400,14 @@ mod tests {
     #[test]
     fn messages_of_any_size_fill_the_window() {
         for (size, accepts_parts) in (1..80).flat_map(|step| [(step * 7_000, true), (step * 3_000, false)]) {
-            let (queue, message) = (Queue::new(accepts_parts), encode(Topic::Publish, size, &[]));
+            let queue = Queue::new(accepts_parts);
+            let message = encode(Topic::Publish, size, &[]);
             while queue.push(message.clone().into(), 2 << 20) {}
+
             let in_flight: Vec<_> = std::iter::from_fn(|| queue.next_frame().now_or_never()?).collect();
             let bytes: usize = in_flight.iter().map(Bytes::len).sum();
+
+            // The window has 512 KiB, and the frame that fills it at most 256 KiB.
             assert!((512 << 10..768 << 10).contains(&bytes), "{bytes} bytes of messages of {size}");
         }
     }

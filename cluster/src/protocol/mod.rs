@@ -282,8 +282,9 @@ mod tests {
 
     #[test]
     fn the_largest_hello_fits() {
-        let (name, address): (Arc<str>, SocketAddr) =
-            ("n".repeat(64).into(), "[1111:1111:1111:1111:1111:1111:1111:1111%4294967295]:65535".parse().unwrap());
+        // Each field has the value with the longest encoding.
+        let name: Arc<str> = "n".repeat(64).into();
+        let address: SocketAddr = "[1111:1111:1111:1111:1111:1111:1111:1111%4294967295]:65535".parse().unwrap();
         let ids: BTreeSet<_> = (0..CLUSTER_IDS_MAX as u64).map(|at| u64::MAX - at).collect();
         let metadata = NodeMetadata {
             labels: [(String::new(), "x".repeat(LABEL_BYTES_MAX))].into(),
@@ -305,7 +306,9 @@ mod tests {
             confirms_writes: true,
             ballot: Some(Ballot { is_eligible: true, ..Ballot::default() }.placeholder().into()),
         };
-        let (addresses, missing) = (vec![address; ADDRESSES_MAX], vec![u32::MAX; MISSING_MAX]);
+
+        let addresses = vec![address; ADDRESSES_MAX];
+        let missing = vec![u32::MAX; MISSING_MAX];
         let hello = Hello {
             entry: AddressEntry { name: Arc::clone(&name), born: u64::MAX, revision: u64::MAX, addresses },
             knows_others: false,
@@ -319,6 +322,7 @@ mod tests {
             is_probe: true,
             is_tunnel: false,
         };
+
         assert!(encode(&hello).len() <= HELLO_BYTES_MAX, "{}", encode(&hello).len());
     }
 

@@ -347,42 +347,43 @@ mod tests {
 
     #[test]
     fn after_a_relayed_gap_only_a_later_round_is_confirmed() {
-        let now = Clock::system().now();
-        let mut member = Member::<Heap>::join(rumormill_core::Config::default(), "n1", ["n1"], now).unwrap();
-        let (mut follower, mut record, mut answer) = (Follower::default(), Record::default(), Answer::default());
-        for (id, has_gap, is_later, confirmed) in
-            [(1, false, false, 1), (2, true, false, 1), (3, false, false, 1), (4, false, true, 4)]
-        {
-            let round = Round { challenges: Vec::from_iter(answer.challenge.filter(|_| is_later)), ..Round::default() };
-            let request = Request { claim: 1, id, record: Record { term: 1, ..Record::default() }, round: Some(round) };
-            follower.receive(&"n2".into(), request, &mut record, &mut member);
-            follower.received_holes += u64::from(has_gap);
-            follower.observe(&mut member, now, || true);
-            answer = follower.poll_answer(&record, &record, &member).unwrap();
-            assert_eq!(answer.stored.id, confirmed);
-        }
+        let mut voter = Voter::new();
+        voter.receive(round(1, Vec::new()));
+        assert_eq!(voter.answer().unwrap().stored.id, 1);
+
+        // The count of holes changes while a round is queued.
+        voter.receive(round(2, Vec::new()));
+        voter.follower.received_holes += 1;
+        assert_eq!(voter.answer().unwrap().stored.id, 1);
+
+        // This round has started before the leader received the challenge.
+        voter.receive(round(3, Vec::new()));
+        let answer = voter.answer().unwrap();
+        assert_eq!(answer.stored.id, 1);
+
+        voter.receive(round(4, Vec::from_iter(answer.challenge)));
+        assert_eq!(voter.answer().unwrap().stored.id, 4);
     }
 
     #[test]
     fn votes_are_unique_per_term_saved_first_and_fence_earlier_terms() {
-        let now = Clock::system().now();
-        let mut member = Member::<Heap>::join(rumormill_core::Config::default(), "n1", ["n1"], now).unwrap();
-        let (mut follower, mut record) = (Follower::default(), Record::default());
-        for (term, claim, is_round, refusal) in [
-            (2, 1, false, None),
-            (2, 1, false, None),
-            (2, 2, false, Some(2)),
-            (2, 2, true, None),
-            (3, 3, false, None),
-            (2, 2, true, Some(3)),
+        let mut voter = Voter::new();
+        let for_confirmation = |term, claim| Request { round: Some(Round::default()), ..for_vote(term, claim) };
+
+        for (case, request, refusal) in [
+            ("the first claim", for_vote(2, 1), None),
+            ("the same claim again", for_vote(2, 1), None),
+            ("a second claim to the term", for_vote(2, 2), Some(2)),
+            ("the second claim has won without this vote", for_confirmation(2, 2), None),
+            ("a later term", for_vote(3, 3), None),
+            ("the winner of the earlier term", for_confirmation(2, 2), Some(3)),
         ] {
-            let round = is_round.then(Round::default);
-            let request = Request { claim, id: 1, record: Record { term, ..Record::default() }, round };
-            let refused = follower.receive(&"n2".into(), request, &mut record, &mut member);
-            follower.observe(&mut member, now, || true);
-            assert_eq!(refused.and_then(|answer| answer.refusal), refusal);
-            assert_eq!(follower.poll_answer(&record, &Record::default(), &member), None);
-            assert_eq!(follower.poll_answer(&record, &record, &member).is_some(), refusal.is_none());
+            assert_eq!(voter.receive(request), refusal, "{case}");
+
+            voter.observe();
+            let before_saving = voter.follower.poll_answer(&voter.record, &Record::default(), &voter.member);
+            assert_eq!(before_saving, None, "{case}");
+            assert_eq!(voter.answer().is_some(), refusal.is_none(), "{case}");
         }
     }
 }

@@ -96,15 +96,24 @@ mod tests {
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("records"), "log").unwrap();
         assert_eq!(load(&folder), None);
+
+        // The record overwrites a longer one, whose end remains in the files.
+        let storage = 5;
         let record = Record { term: 7, ..Record::default() };
-        save(&folder, &Record { ceiling_us: u64::MAX, ..record.clone() }, 5).unwrap();
-        save(&folder, &record, 5).unwrap();
+        save(&folder, &Record { ceiling_us: u64::MAX, ..record.clone() }, storage).unwrap();
+        save(&folder, &record, storage).unwrap();
+
+        // The first file no longer matches its checksum.
         let first = folder.join(FILES[0]);
-        fs::write(&first, fs::read_to_string(&first).unwrap().replace("\"term\":7", "\"term\":1")).unwrap();
-        assert_eq!(load(&folder), Some((record.clone(), Some(5))));
+        let damaged = fs::read_to_string(&first).unwrap().replace("\"term\":7", "\"term\":1");
+        fs::write(&first, damaged).unwrap();
+        assert_eq!(load(&folder), Some((record.clone(), Some(storage))));
+
+        // The log is restored from a copy.
         fs::copy(folder.join("records"), folder.join("copy")).unwrap();
         fs::rename(folder.join("copy"), folder.join("records")).unwrap();
         assert_eq!(load(&folder), Some((record, None)));
+
         fs::remove_dir_all(folder).unwrap();
     }
 }

@@ -302,7 +302,11 @@ mod tests {
             let Shares { workspace, indexes, changelog, .. } = Shares::of(&memory, usage);
             [workspace.object_bytes, indexes, changelog].map(|bytes| bytes / MIB)
         };
+
+        // The allowance is an eighth of the default budget, and the history may take half of it.
         assert_eq!(limits(Usage::default()), [128, 128, 64]);
+
+        // The history, lists and clients beyond their ordinary 2 MiB reduce what the other uses may take.
         assert_eq!(limits(Usage { indexes: 100 * MIB, changelog: 16 * MIB, ..Usage::default() }), [112, 112, 16]);
         assert_eq!(limits(Usage { lists: 10 * MIB, clients: 22 * MIB, ..Usage::default() }), [98, 118, 54]);
     }
@@ -312,18 +316,20 @@ mod tests {
         let memory = Memory::derive(MemoryOptions::default(), &mut { Heap::LIMITS });
         let full = Usage { data: 900 * MIB, largest_entry: 32 * MIB, has_peers: true, ..Usage::default() };
         let shares = |usage| Shares::of(&memory, usage);
-        assert!(
-            !shares(full).workspace.is_reduced
-                && shares(full).clients.withheld == 0
-                && shares(full).peers.withheld == 0
-        );
+        assert!(!shares(full).workspace.is_reduced);
+        assert_eq!(shares(full).clients.withheld, 0);
+        assert_eq!(shares(full).peers.withheld, 0);
 
         let busy = shares(Usage { staged: 129 * MIB, peers: 86 * MIB, ..full });
-        assert!(busy.workspace.is_reduced && busy.indexes == 0);
+        assert!(busy.workspace.is_reduced);
+        assert_eq!(busy.indexes, 0);
+        // The data, the staged changes, the messages, and two transient copies of the largest entry in base64.
+        let occupied = FIXED_BYTES + (900 + 129 + 86 + 85) * MIB;
         for granted in [busy.workspace.bytes, busy.clients.capacity - busy.clients.withheld] {
-            assert!(FIXED_BYTES + (900 + 129 + 86 + 85) * MIB + granted <= memory.ceiling());
+            assert!(occupied + granted <= memory.ceiling());
         }
 
+        // The allocator keeps 400 MiB beyond the data, and the workspace shrinks by nearly as much.
         let mut balance = Balance::new(|| Some(900 * MIB));
         let half = Usage { data: 500 * MIB, ..full };
         let fragmented = shares(Usage { unexplained: balance.measure_unexplained(half.data), ..half });

@@ -230,6 +230,7 @@ fn connected(others: &[Other]) -> impl Iterator<Item = &Other> {
 mod tests {
     use super::*;
 
+    /// A member that is not connected.
     const DOWN: Other = Other {
         is_connected: false,
         has_caught_up: false,
@@ -239,9 +240,12 @@ mod tests {
         is_full: false,
         was_heard: false,
     };
+    /// A connected member whose data has not arrived.
     const NEW: Other = Other { is_connected: true, ..DOWN };
+    /// A connected member with the same state.
     const SAME: Other = Other { has_caught_up: true, agrees: true, was_heard: true, ..NEW };
     const SECOND: Duration = Duration::from_secs(1);
+    const NONE_REJECTED: u64 = 0;
 
     #[test]
     fn catching_up_needs_the_data_of_all_connected_members() {
@@ -254,24 +258,39 @@ mod tests {
             // A partition changes nothing.
             (vec![DOWN, DOWN], 100, CatchUp::Done),
         ] {
-            assert_eq!(tracker.judge(&others, 0, seconds * SECOND), expected, "{seconds}");
+            assert_eq!(tracker.judge(&others, NONE_REJECTED, seconds * SECOND), expected, "{seconds}");
         }
-        assert_eq!(Tracker::new(1).judge(&[SAME, DOWN], 0, 4 * SECOND), CatchUp::Done, "a down peer should not block");
+        assert_eq!(
+            Tracker::new(1).judge(&[SAME, DOWN], NONE_REJECTED, 4 * SECOND),
+            CatchUp::Done,
+            "a down peer should not block"
+        );
+
         let ready = || Other { is_ready: true, ..SAME };
-        assert_eq!(Tracker::new(1).judge(&[ready(), DOWN], 0, SECOND), CatchUp::Done, "a ready peer should suffice");
-        assert_eq!(Tracker::new(1).judge(&[ready(), NEW, DOWN], 0, SECOND), CatchUp::Behind);
-        assert_eq!(Tracker::new(1).judge(&[], 0, SECOND), CatchUp::Done, "a single node should be caught up");
+        assert_eq!(
+            Tracker::new(1).judge(&[ready(), DOWN], NONE_REJECTED, SECOND),
+            CatchUp::Done,
+            "a ready peer should suffice"
+        );
+        assert_eq!(Tracker::new(1).judge(&[ready(), NEW, DOWN], NONE_REJECTED, SECOND), CatchUp::Behind);
+        assert_eq!(
+            Tracker::new(1).judge(&[], NONE_REJECTED, SECOND),
+            CatchUp::Done,
+            "a single node should be caught up"
+        );
     }
 
     #[test]
     fn an_isolated_node_becomes_ready_after_a_timeout() {
         let mut tracker = Tracker::new(1);
-        assert_eq!(tracker.judge(&[DOWN], 0, 29 * SECOND), CatchUp::Behind);
-        assert_eq!(tracker.judge(&[DOWN], 0, 30 * SECOND), CatchUp::Done);
+        assert_eq!(tracker.judge(&[DOWN], NONE_REJECTED, ISOLATION_TIMEOUT.saturating_sub(SECOND)), CatchUp::Behind);
+        assert_eq!(tracker.judge(&[DOWN], NONE_REJECTED, ISOLATION_TIMEOUT), CatchUp::Done);
         assert!(tracker.may_be_stale());
-        assert_eq!(tracker.judge(&[NEW], 0, 40 * SECOND), CatchUp::Done);
+
+        // The data counts as stale until that of a member has arrived.
+        assert_eq!(tracker.judge(&[NEW], NONE_REJECTED, 40 * SECOND), CatchUp::Done);
         assert!(tracker.may_be_stale());
-        assert_eq!(tracker.judge(&[SAME], 0, 41 * SECOND), CatchUp::Done);
+        assert_eq!(tracker.judge(&[SAME], NONE_REJECTED, 41 * SECOND), CatchUp::Done);
         assert!(!tracker.may_be_stale());
     }
 
@@ -279,46 +298,55 @@ mod tests {
     fn newcomers_without_their_seed_do_not_vouch_for_each_other() {
         let mut tracker = Tracker::new(1);
         tracker.restart(Origin::Joined);
-        assert_eq!(tracker.judge(&[Other { is_behind: true, ..SAME }, DOWN], 0, 9 * SECOND), CatchUp::Behind);
-        assert_eq!(tracker.judge(&[SAME, DOWN], 0, 9 * SECOND), CatchUp::Done);
+        assert_eq!(
+            tracker.judge(&[Other { is_behind: true, ..SAME }, DOWN], NONE_REJECTED, 9 * SECOND),
+            CatchUp::Behind
+        );
+        assert_eq!(tracker.judge(&[SAME, DOWN], NONE_REJECTED, 9 * SECOND), CatchUp::Done);
     }
 
     #[test]
     fn a_newcomer_partitioned_during_the_transfer_stays_unready() {
         let mut tracker = Tracker::new(1);
         tracker.restart(Origin::Joined);
-        assert_eq!(tracker.judge(&[DOWN], 0, 100 * SECOND), CatchUp::Behind);
-        assert_eq!(tracker.judge(&[SAME], 0, 101 * SECOND), CatchUp::Done);
+        assert_eq!(tracker.judge(&[DOWN], NONE_REJECTED, 100 * SECOND), CatchUp::Behind);
+        assert_eq!(tracker.judge(&[SAME], NONE_REJECTED, 101 * SECOND), CatchUp::Done);
     }
 
     #[test]
     fn a_node_that_returns_needs_a_new_agreement() {
         let mut tracker = Tracker::new(1);
-        assert_eq!(tracker.judge(&[SAME], 0, SECOND), CatchUp::Done);
+        assert_eq!(tracker.judge(&[SAME], NONE_REJECTED, SECOND), CatchUp::Done);
         tracker.restart(Origin::Returned);
-        assert_eq!(tracker.judge(&[Other { was_heard: false, ..SAME }], 0, SECOND), CatchUp::Behind);
-        assert_eq!(tracker.judge(&[Other { agrees: false, ..SAME }], 0, SECOND), CatchUp::Behind);
-        assert_eq!(tracker.judge(&[SAME], 0, SECOND), CatchUp::Done);
+        assert_eq!(tracker.judge(&[Other { was_heard: false, ..SAME }], NONE_REJECTED, SECOND), CatchUp::Behind);
+        assert_eq!(tracker.judge(&[Other { agrees: false, ..SAME }], NONE_REJECTED, SECOND), CatchUp::Behind);
+        assert_eq!(tracker.judge(&[SAME], NONE_REJECTED, SECOND), CatchUp::Done);
     }
 
     #[test]
     fn the_expected_members_have_to_be_connected_once() {
         let mut tracker = Tracker::new(3);
         let few = CatchUp::TooFewMembers { expected: 3 };
-        assert_eq!(tracker.judge(&[], 0, 60 * SECOND), few);
-        assert_eq!(tracker.judge(&[SAME, DOWN], 0, 60 * SECOND), few);
-        assert_eq!(tracker.judge(&[SAME, SAME], 0, 60 * SECOND), CatchUp::Done);
-        assert_eq!(tracker.judge(&[SAME, DOWN], 0, 60 * SECOND), CatchUp::Done);
+        assert_eq!(tracker.judge(&[], NONE_REJECTED, 60 * SECOND), few);
+        assert_eq!(tracker.judge(&[SAME, DOWN], NONE_REJECTED, 60 * SECOND), few);
+        assert_eq!(tracker.judge(&[SAME, SAME], NONE_REJECTED, 60 * SECOND), CatchUp::Done);
+        assert_eq!(tracker.judge(&[SAME, DOWN], NONE_REJECTED, 60 * SECOND), CatchUp::Done);
     }
 
     #[test]
     fn a_full_node_is_ready_unless_a_ready_member_has_space() {
-        let (mut tracker, full) = (Tracker::new(1), || Other { is_full: true, ..NEW });
-        assert_eq!(tracker.judge(&[full(), full()], 0, SECOND), CatchUp::Behind);
+        let mut tracker = Tracker::new(1);
+        let full = || Other { is_full: true, ..NEW };
+        assert_eq!(tracker.judge(&[full(), full()], NONE_REJECTED, SECOND), CatchUp::Behind);
+
+        // The second argument counts the rejected entries. With the first one, this node is full.
         assert_eq!(tracker.judge(&[full(), Other { is_ready: true, ..NEW }], 1, SECOND), CatchUp::MissingEntries);
         assert_eq!(tracker.judge(&[full(), Other { is_ready: true, ..full() }], 1, SECOND), CatchUp::Done);
         assert_eq!(tracker.judge(&[full(), DOWN], 2, SECOND), CatchUp::Done);
-        assert_eq!((tracker.judge(&[SAME, SAME], 2, SECOND), tracker.is_full()), (CatchUp::Done, false));
+
+        // Agreement shows that nothing is missing.
+        assert_eq!(tracker.judge(&[SAME, SAME], 2, SECOND), CatchUp::Done);
+        assert!(!tracker.is_full());
     }
 
     #[test]
@@ -327,6 +355,8 @@ mod tests {
         let differs = || vec![Other { agrees: false, ..SAME }];
         assert_eq!(tracker.judge(&[SAME], 5, SECOND), CatchUp::Done, "a table full on all nodes should not block");
         assert_eq!(tracker.judge(&differs(), 5, SECOND), CatchUp::Done);
+
+        // A further entry is rejected while the peer has another state.
         assert_eq!(tracker.judge(&differs(), 6, SECOND), CatchUp::MissingEntries);
         assert_eq!(tracker.judge(&differs(), 6, SECOND), CatchUp::MissingEntries);
         assert_eq!(tracker.judge(&[SAME], 6, SECOND), CatchUp::Done);

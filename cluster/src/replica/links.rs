@@ -166,24 +166,48 @@ impl Links {
 mod tests {
     use super::*;
 
+    #[derive(PartialEq)]
+    enum Majority {
+        NeedsPeer,
+        HasOthers,
+    }
+
     #[tokio::test(start_paused = true)]
     async fn links_take_turns_with_huge_messages_and_a_slow_one_loses_its_turn() {
-        let (pool, mut links) = (Pool::new(HUGE_BYTES), Links::default());
-        let mut queues = ["a", "b", "c"].map(|peer| {
+        let pool = Pool::new(HUGE_BYTES);
+        let mut links = Links::default();
+        let mut queues = HashMap::new();
+        for peer in ["a", "b", "c"] {
             let (queue, sent) = mpsc::channel(16);
             links.by_peer.insert(peer.into(), Link::new(1, queue));
-            sent
-        });
-        let mut sends = |peer: &str, is_needed| {
-            links.allowance(peer, &pool, || is_needed) >= HUGE_BYTES
-                && links.by_peer.get_mut(peer).unwrap().send(&mut vec![0; HUGE_BYTES], &pool).is_ok()
+            queues.insert(peer, sent);
+        }
+
+        // Queues a huge message if the link may, and returns whether it did.
+        let mut try_send = |peer: &str, majority: Majority| {
+            if links.allowance(peer, &pool, || majority == Majority::NeedsPeer) < HUGE_BYTES {
+                return false;
+            }
+            links.by_peer.get_mut(peer).unwrap().send(&mut vec![0; HUGE_BYTES], &pool).is_ok()
         };
-        assert_eq!(["a", "a", "b"].map(|peer| sends(peer, false)), [true, false, false]);
+
+        // One message fills the pool, and nobody else has a turn.
+        assert!(try_send("a", Majority::HasOthers));
+        assert!(!try_send("a", Majority::HasOthers));
+        assert!(!try_send("b", Majority::HasOthers));
+
+        // Once that link is slow, one other link may overtake it.
         tokio::time::sleep(SLOW_TIME).await;
-        assert_eq!(["a", "b", "c"].map(|peer| sends(peer, false)), [false, true, false]);
+        assert!(!try_send("a", Majority::HasOthers));
+        assert!(try_send("b", Majority::HasOthers));
+        assert!(!try_send("c", Majority::HasOthers));
+
         tokio::time::sleep(SLOW_TIME).await;
-        assert!(!sends("c", true), "at most two messages should exceed the pool");
-        drop(queues[1].try_recv());
-        assert_eq!([sends("b", false), sends("b", true)], [false, true], "a second slow link should have to be needed");
+        assert!(!try_send("c", Majority::NeedsPeer), "at most two messages should exceed the pool");
+
+        // The second message is delivered, but so late that its link counts as slow too.
+        drop(queues.get_mut("b").unwrap().try_recv());
+        assert!(!try_send("b", Majority::HasOthers), "a second slow link should have to be needed");
+        assert!(try_send("b", Majority::NeedsPeer));
     }
 }

@@ -304,14 +304,17 @@ mod tests {
     use crate::replica::{OpenBatches, Wiring};
     use crate::status::{CatchUp, PeerStatus};
 
+    /// A diskless replica that the test drives instead of a task. Its gossip is JSON.
     fn replica(name: &str, members: &[&str], strategy: Strategy) -> Replica {
         let core =
             rumormill_core::Config { strategy, max_message_bytes: 64 << 20, ..rumormill_core::Config::default() };
         let config = Config { form: Form::Json, ..Config::new(name, Options::new(core)) };
         let mut node = Node::new(core).unwrap();
         node.join(name, members.iter().copied(), config.clock.now()).unwrap();
+
+        let stores_values = config.is_embedded;
         let keyspace = Keyspace::new(
-            Arc::new(Index::new(false, config.clock)),
+            Arc::new(Index::new(stores_values, config.clock)),
             broadcast::Sender::new(1),
             node.member().unwrap(),
             config.clock,
@@ -325,7 +328,9 @@ mod tests {
             &watch::Sender::new(PeerStatus::default()),
             &watch::Sender::default(),
         );
-        let (open_batches, disk_guard) = (Arc::new(OpenBatches::new()), mpsc::channel(1).0);
+
+        let open_batches = Arc::new(OpenBatches::new());
+        let (disk_guard, _) = mpsc::channel(1);
         let messenger = crate::protocol::messages::Messenger::new(&config.counts);
         let evictor = crate::replica::Evictor::new(&config, None, &messenger);
         let wiring = Wiring {
@@ -359,17 +364,23 @@ mod tests {
     async fn the_readmitting_node_notifies_a_member_that_lost_its_data() {
         // n1 is the relay.
         let mut replica = replica("n2", &["n1", "n2", "n3"], Strategy::Relay);
+
+        // n3 is known in incarnation 5.
         let earlier =
             format!(r#"{{"src":"n3","dest":"n2","body":{{"type":"gossip","inc":5,"sum":"{:032}","digest":{{}}}}}}"#, 0);
         replica.handle_network(NetworkEvent::Gossip { peer: "n3".into(), message: earlier.into() });
         replica.flush().unwrap();
+
         let (queue, mut sent) = mpsc::channel(4);
         replica.handle_network(NetworkEvent::Connected { peer: "n3".into(), id: 1, queue });
+        // Discards what is sent on connect.
         while sent.try_recv().is_ok() {}
 
+        // It asks to join in a later incarnation.
         replica.admit(&"n3".into(), 6, replica.clock.now()).unwrap();
         assert_eq!(replica.readmissions.len(), 1);
         replica.flush().unwrap();
+
         let notice = sent.try_recv().expect("the notice should be sent without waiting for the relay");
         assert!(str::from_utf8(&notice).unwrap().contains(r#"["@", "n3", "#), "{notice:?}");
         assert!(replica.readmissions.is_empty());
@@ -386,12 +397,15 @@ mod tests {
                 replica.continue_readmissions(now);
             }
         };
+
+        // The node has a disk, and knows n3 in incarnation 5.
         replica.node = Node::new(rumormill_core::Config { durable: true, ..Default::default() }).unwrap();
         replica.node.recover("n2", members).unwrap().finish(now).unwrap();
         let earlier = br#"{"src":"n3","dest":"n2","body":{"type":"gossip","inc":5,"digest":{}}}"#;
         replica.node.handle_line(now, earlier).unwrap();
         save(&mut replica, now);
 
+        // The readmission starts with a removal, which the disk rejects.
         replica.admit(&"n3".into(), 6, now).unwrap();
         let batch = replica.node.poll_persist(now, &mut Vec::new()).unwrap().unwrap();
         replica.node.handle_disk_full(now, batch.number);
@@ -411,6 +425,7 @@ mod tests {
             let messages = connect(replica, "n2").into_iter().map(parse);
             messages.map(|message| message["body"]["digest"]["n1"].as_u64().unwrap()).collect::<Vec<_>>()
         };
+
         for value in 1..3 {
             write(&mut replica, value);
             replica.gossip_now(replica.clock.now());
@@ -418,6 +433,8 @@ mod tests {
         assert_eq!(replica.counts.get(Count::NoLink), 2);
         assert_eq!(frontiers(&mut replica), [2], "only the latest message should be sent");
         assert_eq!(frontiers(&mut replica), [0_u64; 0], "no message should remain buffered");
+
+        // The next write makes the buffered message outdated.
         write(&mut replica, 3);
         replica.gossip_now(replica.clock.now());
         write(&mut replica, 4);
@@ -429,20 +446,27 @@ mod tests {
     async fn a_reconnected_peer_needs_earlier_writes_to_catch_up() {
         for strategy in Strategy::ALL {
             let mut writer = replica("n1", &["n1", "n2"], strategy);
-            let (now, peer) = (writer.clock.now(), NodeIndex(1));
+            let now = writer.clock.now();
+            let peer = NodeIndex(1);
+
+            // A message with an empty digest is buffered, and two writes follow it.
             writer.node.member_mut().unwrap().copy_now_to(peer);
             writer.gossip_now(now);
             assert!(writer.outbox.buffered.contains_key("n2"));
             write(&mut writer, 1);
             write(&mut writer, 2);
+
             let messages = connect(&mut writer, "n2");
             assert!(!messages.is_empty());
+
+            // No single message may let a restarted peer catch up without those writes.
             for message in messages {
                 let mut restarted = replica("n2", &["n1", "n2"], strategy);
                 let (queue, _sent) = mpsc::channel(4);
                 restarted.handle_network(NetworkEvent::Connected { peer: "n1".into(), id: 1, queue });
                 restarted.handle_network(NetworkEvent::Gossip { peer: "n1".into(), message });
                 restarted.flush().unwrap();
+
                 let values = restarted.node.member().unwrap().store().set.len();
                 assert!(restarted.status.replica().catch_up != CatchUp::Done || values == 2, "{strategy:?}: {values}");
             }

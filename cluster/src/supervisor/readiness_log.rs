@@ -85,8 +85,16 @@ mod tests {
 
     /// The lines with their times, for the readiness at each second.
     fn lines(seconds: u64, readiness: impl Fn(u64) -> Result<(), NotReady>) -> Vec<(u64, Line)> {
-        let (mut log, start) = (ReadinessLog::default(), Instant::now());
-        (0..seconds).filter_map(|at| Some((at, log.observe(readiness(at), start + Duration::from_secs(at))?))).collect()
+        let mut log = ReadinessLog::default();
+        let start = Instant::now();
+
+        let mut lines = Vec::new();
+        for at in 0..seconds {
+            if let Some(line) = log.observe(readiness(at), start + Duration::from_secs(at)) {
+                lines.push((at, line));
+            }
+        }
+        lines
     }
 
     #[test]
@@ -96,6 +104,8 @@ mod tests {
             4..400 => Err(NotReady::DiskFull),
             _ => Ok(()),
         });
+
+        // A reason becomes a warning after 10 s, which is repeated every 5 minutes.
         let expected = [
             (2, Line::Notice(NotReady::Behind)),
             (4, Line::Notice(NotReady::DiskFull)),

@@ -94,6 +94,12 @@ mod tests {
     use super::super::Queue;
     use super::*;
 
+    fn queue_with_parts() -> Arc<Queue> {
+        let accepts_parts = true;
+        Queue::new(accepts_parts)
+    }
+
+    /// Delivers the next part. Returns the frame that it completes.
     async fn pass(queue: &Queue, assembler: &mut Assembler, counts: &Counts) -> Option<Bytes> {
         assembler.add(Part::parse(&queue.next_frame().await.unwrap()).unwrap(), counts).await
     }
@@ -101,13 +107,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_long_frame_arrives_whole_or_is_dropped_and_counted() {
         let frame: Bytes = (0..3_000_000).map(|at| (at % 251 + 9) as u8).collect();
+
+        // The receiver's pool is just large enough, or one byte too small.
         for (size, expected) in [(frame.len(), vec![frame.clone()]), (frame.len() - 1, vec![])] {
-            let (queue, pool, counts) = (Queue::new(true), Pool::new(size), Counts::default());
-            let (mut assembler, mut arrived) = (Assembler::new(&pool), Vec::new());
-            assert!(queue.push(frame.clone(), usize::MAX) && queue.push("!next".into(), usize::MAX));
+            let queue = queue_with_parts();
+            let counts = Counts::default();
+            let mut assembler = Assembler::new(&Pool::new(size));
+            assert!(queue.push(frame.clone(), usize::MAX));
+            assert!(queue.push("!next".into(), usize::MAX));
+
+            // The frame has 22 parts of 128 KiB, and the last one includes the rest.
+            let mut arrived = Vec::new();
             for _ in 0..22 {
                 arrived.extend(pass(&queue, &mut assembler, &counts).await);
             }
+
             assert!(arrived == expected);
             assert_eq!(counts.get(Count::PeerMessageDropped), 1 - expected.len() as u64);
             assert_eq!(queue.next_frame().await.unwrap(), "!next");
@@ -116,24 +130,42 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn both_ends_release_a_frame_that_is_dropped_halfway() {
-        let (queue, pool, counts) = (Queue::new(true), Pool::new(0), Counts::default());
+        const BYTES: usize = 1_000_000;
+        let queue = queue_with_parts();
+        let pool = Pool::new(0);
+        let counts = Counts::default();
         let mut assembler = Assembler::new(&pool);
-        queue.push(Reservation::new(&pool, Direction::Output).attach(vec![0; 1_000_000]), usize::MAX);
-        assert_eq!((pass(&queue, &mut assembler, &counts).await, queue.drop_stale()), (None, 0));
-        assert_eq!(pool.used(), 2_000_000);
+        queue.push(Reservation::new(&pool, Direction::Output).attach(vec![0; BYTES]), usize::MAX);
+
+        // After the first part, both ends have reserved the whole frame.
+        assert_eq!(pass(&queue, &mut assembler, &counts).await, None);
+        assert_eq!(queue.drop_stale(), 0);
+        assert_eq!(pool.used(), 2 * BYTES);
+
         tokio::time::sleep(2 * SLOW_TIME).await;
-        assert_eq!([queue.drop_stale(), queue.drop_stale()], [1, 0]);
-        assert_eq!((pass(&queue, &mut assembler, &counts).await, pool.used()), (None, 0));
+        assert_eq!(queue.drop_stale(), 1);
+        assert_eq!(queue.drop_stale(), 0);
+
+        // The sender notifies the receiver.
+        assert_eq!(pass(&queue, &mut assembler, &counts).await, None);
+        assert_eq!(pool.used(), 0);
     }
 
     proptest! {
         #[test]
         fn any_parts_yield_only_frames_without_gaps(parts in prop::collection::vec([0..6_usize, 0..4, 0..4], 0..40)) {
-            let (mut assembler, counts, mut announced) = (Assembler::new(&Pool::new(0)), Counts::default(), 0);
+            let mut assembler = Assembler::new(&Pool::new(0));
+            let counts = Counts::default();
+            // The length that the latest first part has announced.
+            let mut announced = 0;
+
             for [total, offset, len] in parts {
                 let frame = Part { total, offset, bytes: &b"abcdef"[offset..][..len] }.to_frame();
                 prop_assert!((0..frame.len()).all(|len| Part::parse(&frame[..len]).is_none()));
-                announced = if offset == 0 { total } else { announced };
+
+                if offset == 0 {
+                    announced = total;
+                }
                 let joined = assembler.add(Part::parse(&frame).unwrap(), &counts).now_or_never().unwrap();
                 prop_assert!(joined.is_none_or(|joined| joined == b"abcdef"[..announced]));
             }
