@@ -418,7 +418,7 @@ fn a_torn_candidate_fetches_a_write_from_a_restarted_holder() {
     world.run(1);
     world.crash(2);
 
-    // The primary crashes while n2 is catching up. n2 has skipped the confirmed writes, and is missing their successors.
+    // The primary crashes when n2 has skipped the confirmed writes, but is still missing their successors.
     world.set_all_bandwidths(50_000);
     let sent = world.cluster.network.sent_bytes();
     world.block(|_, _| false);
