@@ -121,7 +121,7 @@ impl View<'_> {
     }
 
     /// Finds a refused `cas` that an operation's node sent during the operation, and after which it changed nothing.
-    /// Only the requests that are `relevant` count.
+    /// Only the requests that `is_relevant` accepts count.
     pub(crate) fn refused_cas(&self, op: &Op, is_relevant: impl Fn(&Value) -> bool) -> Option<Evidence> {
         let mut calls = self.trace.service_calls(self.settings, op.node, op.invoked_us..=op.completed_us);
         calls.retain(|call| call.asked["type"] != "read" && is_relevant(&call.asked));

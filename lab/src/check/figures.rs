@@ -42,7 +42,6 @@ pub(crate) fn plain(view: &View<'_>, name: impl Fn(&Call) -> &'static str) -> Ju
 }
 
 /// Quantiles as Maelstrom computes them: `sorted[min(n - 1, floor(n · q))]`. All are 0 for an empty list.
-#[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 pub(crate) fn quantiles(mut all: Vec<f64>) -> Quantiles {
     all.sort_by(f64::total_cmp);
     let Some(last) = all.len().checked_sub(1) else { return Quantiles::default() };
@@ -50,7 +49,6 @@ pub(crate) fn quantiles(mut all: Vec<f64>) -> Quantiles {
     Quantiles { count: all.len(), min: at(0.0), median: at(0.5), p95: at(0.95), p99: at(0.99), max: at(1.0) }
 }
 
-#[allow(clippy::cast_precision_loss)]
 fn ratio(amount: u64, operations: usize) -> f64 {
     if operations == 0 { 0.0 } else { amount as f64 / operations as f64 }
 }
@@ -90,7 +88,6 @@ struct Load {
     worst_second: u64,
 }
 
-#[allow(clippy::cast_precision_loss)]
 fn measure_load(view: &View<'_>) -> Load {
     // Exclude messages sent by services.
     let is_of_node = |message: &&PeerMessage| (message.from as usize) < view.settings.seats();

@@ -17,8 +17,10 @@ const WARN_BELOW: f64 = 0.8;
 const FEW_BELOW: f64 = 0.5;
 /// If clients spend at least this fraction of the time waiting, the replies are what limits the rate.
 const WAIT_THRESHOLD: f64 = 0.5;
+/// Replies that take less on average are prompt. They limit the rate only where it leaves a client a few milliseconds
+/// per request, and whether a node is that fast depends on the machine.
+const PROMPT_REPLY_MS: f64 = 50.0;
 
-#[allow(clippy::cast_precision_loss)]
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let View { settings, trace, .. } = *view;

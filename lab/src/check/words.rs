@@ -4,13 +4,11 @@ pub(crate) use crate::diagnostic::listed as examples;
 use crate::settings::Micros;
 
 /// Microseconds as seconds.
-#[allow(clippy::cast_precision_loss)]
 pub(crate) fn seconds(us: Micros) -> f64 {
     us as f64 / 1e6
 }
 
 /// Microseconds as milliseconds.
-#[allow(clippy::cast_precision_loss)]
 pub(crate) fn millis(us: Micros) -> f64 {
     us as f64 / 1e3
 }

@@ -26,10 +26,10 @@ pub(super) fn check(records: &Records<'_>, found: &mut Found) {
     check_form(records, found);
 }
 
-fn warn(what: &'static str, list: Vec<Example>, found: &mut Found) {
+fn warn(rule: &'static str, what: &str, list: Vec<Example>, found: &mut Found) {
     if !list.is_empty() {
         let n = count(list.len(), "time");
-        found.warn(what, format!("{what}, {n}")).examples(list);
+        found.warn(rule, format!("{what}, {n}")).examples(list);
     }
 }
 
@@ -108,8 +108,8 @@ fn check_committed(records: &Records<'_>, found: &mut Found) {
         }
     }
 
-    warn("`list_committed_offsets` omitted a key that had been committed", forgotten, found);
-    warn("`list_committed_offsets` showed an offset that was never committed", invented, found);
+    warn("forgotten-commit", "`list_committed_offsets` omitted a key that had been committed", forgotten, found);
+    warn("invented-commit", "`list_committed_offsets` showed an offset that was never committed", invented, found);
 }
 
 /// Checks that a message sent after another was acknowledged gets a higher offset, even from a different client.
@@ -124,7 +124,7 @@ fn check_order(records: &Records<'_>, highest: &Highest, found: &mut Found) {
             ));
         }
     }
-    warn("A message got a lower offset than one that another client had sent before", back, found);
+    warn("lower-offset", "A message got a lower offset than one that another client had sent before", back, found);
 }
 
 fn check_poll_starts(records: &Records<'_>, found: &mut Found) {
@@ -146,7 +146,12 @@ fn check_poll_starts(records: &Records<'_>, found: &mut Found) {
             ));
         }
     }
-    warn("A reply to `poll` did not begin with the first message from the requested offset", late, found);
+    warn(
+        "late-poll-start",
+        "A reply to `poll` did not begin with the first message from the requested offset",
+        late,
+        found,
+    );
 }
 
 fn count_stale_polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
