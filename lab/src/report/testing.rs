@@ -1,7 +1,8 @@
 //! Test support: sample runs generated from a seed, and assertions about documents.
 
+use crate::check::figures::quantiles;
 use crate::history::{Answer, Call, History, Op, Outcome, Phase};
-use crate::judgement::{Finding, Judgement, OpCount, Quantiles, SetFigures, Slow, Validity};
+use crate::judgement::{Finding, Judgement, OpCount, SetFigures, Slow, Validity};
 use crate::settings::{FaultKind, Micros, SECOND, Settings, Workload};
 use crate::trace::{Complaint, End, FaultChange, FaultEvent, Misdeed, NEVER, NetCounts, PeerMessage, Trace};
 
@@ -285,13 +286,6 @@ fn messages(plan: &Plan, rng: &mut Rng, trace: &mut Trace) {
         client: 2 * plan.operations,
         ..NetCounts::default()
     };
-}
-
-fn quantiles(mut values: Vec<f64>) -> Quantiles {
-    values.sort_by(f64::total_cmp);
-    let n = values.len();
-    let at = |q: f64| if n == 0 { 0.0 } else { values[(n - 1).min((n as f64 * q) as usize)] };
-    Quantiles { count: n, min: at(0.0), median: at(0.5), p95: at(0.95), p99: at(0.99), max: at(1.0) }
 }
 
 fn figures(plan: &Plan, history: &History, trace: &Trace) -> Judgement {
