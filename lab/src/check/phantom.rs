@@ -3,12 +3,12 @@
 //!
 //! Maelstrom does not check this for sets, and a finding of this checker fails no challenge.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::view::View;
 use super::words::count;
 use super::{Checker, Found};
-use crate::diagnostic::Example;
+use crate::diagnostic::{Event, Example};
 use crate::history::Op;
 use crate::settings::Micros;
 
@@ -17,7 +17,7 @@ pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
     Checker { name: "phantom", meaning: "reads return only values that were written", run }
 }
 
-/// Descriptions of the reads that returned an impossible value.
+/// The impossible values that reads have returned. The evidence of each begins with the request of its read.
 #[derive(Debug, Default)]
 pub(crate) struct Phantoms {
     /// The value was never written.
@@ -37,14 +37,18 @@ impl Phantoms {
             (self.early, "before its write was invoked"),
         ] {
             if !list.is_empty() {
-                found.invalid(what, format!("{} a value {what}", shows(list.len()))).examples(list);
+                found.invalid(what, format!("{} a value {what}", shows(&list))).examples(list);
             }
         }
         found
     }
 }
 
-fn shows(n: usize) -> String {
+/// Counts the reads. One read may have many impossible values, each of which is an example.
+fn shows(examples: &[Example]) -> String {
+    let first_events = examples.iter().filter_map(|example| example.evidence.events.first());
+    let reads: BTreeSet<Event> = first_events.map(|(request, _)| *request).collect();
+    let n = reads.len();
     format!("{} {}", count(n, "read"), if n == 1 { "shows" } else { "show" })
 }
 

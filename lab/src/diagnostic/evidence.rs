@@ -6,7 +6,7 @@ use crate::trace::Trace;
 use crate::trace::log::Party;
 
 /// An event of a run, by its index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Event {
     /// The request of an operation of the history.
     Request(usize),
