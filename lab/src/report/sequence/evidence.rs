@@ -121,14 +121,24 @@ fn near(log: &Log, node: Party, at_us: Micros) -> impl DoubleEndedIterator<Item 
 /// Whether a line only repeats a message, as in `2030/01/01 10:00:00 Received {c1 n0 {"type":"read"}}`.
 pub(super) fn is_echo(line: &str) -> bool {
     let Some((before, message)) = line.split_once('{') else { return false };
-    // Times, node names and source locations have digits.
-    let words = before.split_whitespace().filter(|word| !word.contains(|c: char| c.is_ascii_digit()));
+    // Times, node names and source locations have digits. Rust's loggers also name the module, as in `[… INFO node]`
+    // or `maelstrom::runtime:`.
+    let is_origin = |word: &str| {
+        let ends_header = word.ends_with(']') && !word.contains('[') && !is_problem(word);
+        word.contains(|c: char| c.is_ascii_digit()) || word.contains("::") || ends_header
+    };
+    let words = before.split_whitespace().filter(|word| !is_origin(word));
     let mut words = words.map(|word| word.trim_matches(|c: char| !c.is_alphabetic())).filter(|word| !word.is_empty());
 
     // A line that was cut may have lost its type.
     let has_type = message.contains("\"type\"") || message.contains("'type'");
     let is_message = message.ends_with('…') || (message.ends_with('}') && has_type);
     is_message && words.all(|word| ECHO_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)))
+}
+
+/// Whether a word is the log level of a line that reports a problem.
+fn is_problem(word: &str) -> bool {
+    ["warn", "error"].iter().any(|level| word.to_ascii_lowercase().starts_with(level))
 }
 
 /// The lines that a node logged between its last input up to an event and its next one.
