@@ -56,6 +56,7 @@ use probes::Probes;
 use services::Services;
 
 pub(crate) use probes::{Probe, Sample};
+pub(crate) use reply::is_message;
 
 /// The timeout for the reply to `init`, as in Maelstrom.
 pub const INIT_TIMEOUT_US: Micros = 10 * SECOND;

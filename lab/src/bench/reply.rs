@@ -40,6 +40,11 @@ pub(super) fn envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
     }
 }
 
+/// Whether Maelstrom accepts a line as a message.
+pub(crate) fn is_message(line: &[u8]) -> bool {
+    envelope(line).is_ok()
+}
+
 /// Parses an envelope with a repeated key, or finds what is wrong with it.
 fn irregular_envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
     let malformed = |why: String| (Misdeed::MalformedLine, why);

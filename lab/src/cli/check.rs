@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::output::print;
 use super::{End, candidate, interrupt, node_options};
-use crate::process::conversation::{Close, Played, play};
+use crate::process::conversation::{Close, OtherLine, Played, play};
 use crate::report::BUILT_IN;
 use crate::report::text::{cut, plural, printable};
 use crate::samples::{self, Case, Page, differences, is_same_reply};
@@ -21,6 +21,8 @@ const MAX_PAGE_BYTES: u64 = 16 << 20;
 /// The limits of each list in the output.
 const MAX_LINES: usize = 20;
 const MAX_LINE_CHARS: usize = 400;
+const NON_MESSAGE_ADVICE: &str =
+    "every challenge requires one JSON message per line on stdout, and nothing else; logs belong on stderr";
 const EXAMPLE: &str = r#"A node answers init
 Timeout: 2000ms
 Input
@@ -81,6 +83,7 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
     let mut passed = Vec::new();
     let mut unanswered = 0;
     let mut unjudged = 0;
+    let mut non_messages = 0;
     for (number, case) in (1..).zip(&cases) {
         let played = play(case, Close::IfNeeded)?;
         let has_passed = played.matched == case.expected.len() && played.failure.is_none();
@@ -99,6 +102,7 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
             print(&(printable(&cut(line.trim_end(), MAX_LINE_CHARS)) + "\n"))?;
         }
 
+        non_messages += played.non_messages;
         if gap.is_some() {
             unjudged += 1;
         } else if has_passed {
@@ -108,6 +112,7 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
     }
 
     // These runs come last, so that the files they may leave cannot affect a verdict.
+    let mut loses_replies = false;
     for (number, case, unanswered) in &passed {
         let piped = play(case, Close::Immediately)?;
         if piped.has_exited && piped.unanswered.len() > *unanswered {
@@ -115,6 +120,7 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
                 "\nWarning: the node loses replies in case {number} if stdin closes directly after the input, as in a \
                  pipe.\nWait for running handlers before exiting.\n"
             ))?;
+            loses_replies = true;
             break;
         }
     }
@@ -129,6 +135,12 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
     }
     if !skipped.is_empty() {
         verdict += &format!("; {} skipped", plural(skipped.len(), "message"));
+    }
+    if non_messages > 0 {
+        verdict += &format!("; stdout has {} without a message", plural(non_messages, "line"));
+    }
+    if loses_replies {
+        verdict += "; the node loses replies in a pipe";
     }
     print(&(verdict + "\n"))?;
 
@@ -147,13 +159,20 @@ fn details(case: &Case, played: &Played, has_passed: bool) -> Vec<String> {
 
     let more = |count: usize| (count > MAX_LINES).then(|| format!("  and {} more", count - MAX_LINES));
     let mut others: Vec<_> = played.others.iter().collect();
-    // Gossip must not displace the replies.
-    others.sort_by_key(|line| !line.is_unlisted_reply);
+    // Gossip must displace neither the replies nor the lines that are not messages.
+    others.sort_by_key(|line| (!line.is_unlisted_reply, line.is_message));
     for line in others.into_iter().take(MAX_LINES) {
-        let label = if line.is_unlisted_reply { "not compared" } else { "other line" };
+        let label = match line {
+            OtherLine { is_unlisted_reply: true, .. } => "not compared",
+            OtherLine { is_message: true, .. } => "other line",
+            OtherLine { .. } => "not a message",
+        };
         lines.push(format!("  {label}: {}", line.text));
     }
     lines.extend(more(played.other_count));
+    if played.non_messages > 0 && joined.is_none() {
+        lines.push(format!("  {NON_MESSAGE_ADVICE}"));
+    }
 
     if played.matched == case.expected.len() {
         lines.extend(played.unanswered.iter().take(MAX_LINES).map(|request| format!("  no reply to: {request}")));

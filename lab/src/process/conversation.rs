@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::cause::Cause;
 use super::stdin::Stdin;
 use super::{DATA_DIR, LOG_SEARCH_BYTES, Program, StdoutEvent, TICK, read_lines, signal_group, wait_briefly};
+use crate::bench::is_message;
 use crate::samples::{Case, answers, differences, is_same_reply};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,6 +30,7 @@ pub(crate) struct OtherLine {
     pub text: String,
     /// Whether the line answers a request for which the case lists no reply.
     pub is_unlisted_reply: bool,
+    pub is_message: bool,
 }
 
 #[derive(Debug, Default)]
@@ -38,6 +40,8 @@ pub(crate) struct Played {
     /// The first of the other lines.
     pub others: Vec<OtherLine>,
     pub other_count: usize,
+    /// How many of all other lines are not messages.
+    pub non_messages: usize,
     /// Why no further line was awaited, if one is missing.
     pub ended: String,
     /// The requests of clients that got no reply.
@@ -74,8 +78,10 @@ impl Played {
             // The report needs this line more than the last of the others.
             self.others.truncate(MAX_OTHER_LINES - 1);
         }
+        let is_message = is_message(text);
+        self.non_messages += usize::from(!is_message);
         let text = String::from_utf8_lossy(&text[..text.len().min(MAX_OTHER_BYTES)]).into_owned();
-        self.others.push(OtherLine { text, is_unlisted_reply: request.is_some() && listed.is_none() });
+        self.others.push(OtherLine { text, is_unlisted_reply: request.is_some() && listed.is_none(), is_message });
         self.others.truncate(MAX_OTHER_LINES);
         self.other_count += 1;
         is_wrong_version

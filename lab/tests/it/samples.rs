@@ -64,16 +64,38 @@ fn unlisted_requests_may_stay_unanswered_but_must_not_fail() {
 }
 
 #[test]
+fn logs_on_stdout_pass_a_case_but_are_named_in_the_last_line() {
+    let parts = [
+        "not a message: got init",
+        "logs belong on stderr",
+        "1 of 1 case passed; stdout has 2 lines without a message\n",
+    ];
+    let text = r#"echo got init; echo '{"level":"info"}'; reply 2; reply 3; init_ok; cat >/dev/null"#;
+
+    check_unlisted("logs.txt", text, 0, &parts);
+}
+
+#[test]
 fn replies_that_are_lost_in_a_pipe_get_a_warning() {
     // Only the first process finds the page, and the second one exits at the end of its input.
     let text =
         "if [ -e piped.txt ]; then ok=$(init_ok); rm piped.txt; reply 2; reply 3; echo \"$ok\"; fi; cat >/dev/null";
-    check_unlisted("piped.txt", text, 0, &["loses replies in case 1", "1 of 1 case passed\n"]);
+    check_unlisted(
+        "piped.txt",
+        text,
+        0,
+        &["loses replies in case 1", "1 of 1 case passed; the node loses replies in a pipe\n"],
+    );
 }
 
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn check_waits_for_late_replies_with_stdin_open() {
     let text = "init_ok; (sleep 2; reply 2; reply 3) & cat >/dev/null; kill $!";
-    check_unlisted("late.txt", text, 0, &["loses replies in case 1", "1 of 1 case passed\n"]);
+    check_unlisted(
+        "late.txt",
+        text,
+        0,
+        &["loses replies in case 1", "1 of 1 case passed; the node loses replies in a pipe\n"],
+    );
 }
