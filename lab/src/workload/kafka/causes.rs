@@ -1,5 +1,8 @@
 //! Finds the evidence and the likely cause for one example of an anomaly.
 
+use std::cmp::Reverse;
+use std::str::FromStr;
+
 use serde_json::Value;
 
 use super::records::{Polled, Records};
@@ -37,19 +40,29 @@ pub(super) fn swapped(records: &Records<'_>) -> Option<Example> {
 pub(super) fn shared_offset(records: &Records<'_>, key: u64, offset: i64) -> Explanation {
     let sends: Vec<&Op> = records.sends(key, offset).take(2).collect();
     let replies = sends.iter().map(|send| Event::Reply(send.index));
-    let evidence = Evidence::of_entry(key, offset).with(replies).ops(sends.iter().map(|send| send.index));
+    let mut evidence = Evidence::of_entry(key, offset).with(replies).ops(sends.iter().map(|send| send.index));
 
     // Unless two acknowledgements have the offset, only polls show the conflict.
     let got_offset = |send: &Op| send.answer() == Some(&Answer::Offset(offset));
-    let (a, b) = match sends[..] {
-        [a, b] if got_offset(a) && got_offset(b) => (a, b),
+    let Explanation { evidence: mut more, cause } = match sends[..] {
+        [a, b] if got_offset(a) && got_offset(b) => explain_acknowledgements(records, [a, b], key, offset),
         _ => {
             let values = records.logs[&key][&offset].iter().take(2);
             let polls = values.filter_map(|value| records.poll_with(key, |pair| *pair == (offset, *value)));
-            return Explanation::without_cause(evidence.ops(polls));
+            evidence = evidence.ops(polls);
+            Explanation::default()
         }
     };
 
+    let writes = sends.iter().filter_map(|send| write_of(records, send, offset));
+    if let Some(write) = writes.max_by_key(|write| write.request) {
+        more = more.noted(Event::Logged(write.request), "last write").with([Event::Logged(write.reply)]);
+    }
+    Explanation { evidence: evidence.supported_by(more), cause }
+}
+
+/// Explains why two sends were acknowledged with the same offset.
+fn explain_acknowledgements(records: &Records<'_>, [a, b]: [&Op; 2], key: u64, offset: i64) -> Explanation {
     // A node stores the log itself, its last offset or its next one.
     let assigns = |write: &Logged, send| {
         is_during(write, send) && write.json()["value"].as_i64().is_none_or(|stored| stored.abs_diff(offset) <= 1)
@@ -59,26 +72,40 @@ pub(super) fn shared_offset(records: &Records<'_>, key: u64, offset: i64) -> Exp
     };
     let period = a.invoked_us.min(b.invoked_us)..=a.completed_us.max(b.completed_us);
     let found = records.view.lost_update(period, is_relevant);
-    let Explanation { evidence: mut more, mut cause } =
-        found.or_else(|| refused(records, b, key)).or_else(|| refused(records, a, key)).unwrap_or_default();
-    if cause.is_none() && a.node != b.node {
-        cause = records.view.no_replication();
-    }
 
-    let later = if a.completed_us > b.completed_us { a } else { b };
-    if let Some(write) = last_write(records, later, key) {
-        more = more.noted(Event::Logged(write.request), "last write").with([Event::Logged(write.reply)]);
+    let mut explanation =
+        found.or_else(|| refused(records, b, key)).or_else(|| refused(records, a, key)).unwrap_or_default();
+    if explanation.cause.is_none() && a.node != b.node {
+        explanation.cause = records.view.no_replication();
     }
-    Explanation { evidence: evidence.supported_by(more), cause }
+    explanation
 }
 
-/// The last `write` or `cas` that a node sent to a store while it handled `send`. Concurrent requests write too, so one
-/// that names the log is preferred.
-fn last_write(records: &Records<'_>, send: &Op, key: u64) -> Option<ServiceCall> {
+/// The `write` or `cas` with which a node has most likely stored a `send`, however that `send` ended.
+///
+/// Concurrent requests write too, and all through the seconds before a timeout. So the best match is the first accepted
+/// write that names the log, and has the message or its offset. Only such a write counts after the node's reply.
+fn write_of(records: &Records<'_>, send: &Op, offset: i64) -> Option<ServiceCall> {
+    let Call::Send { key, value } = send.call else { return None };
     let view = records.view;
-    let mut writes = view.trace.service_calls(view.settings, send.node, send.invoked_us..=send.completed_us);
+    let has_message = |write: &ServiceCall| {
+        let stored = &write.asked[if write.asked["type"] == "cas" { "to" } else { "value" }];
+        has_number(stored, value) || stored.as_i64().is_some_and(|stored| stored.abs_diff(offset) <= 1)
+    };
+    let is_early = |write: &ServiceCall| is_during(&view.trace.journeys.log.entries[write.request], send);
+
+    let mut writes = view.trace.service_calls(view.settings, send.node, send.invoked_us..=send.completed_us + SECOND);
     writes.retain(|call| call.asked["type"] == "write" || call.asked["type"] == "cas");
-    writes.into_iter().max_by_key(|write| (names_key(&write.asked, key), write.request))
+    writes.retain(|write| is_early(write) || (names_key(&write.asked, key) && has_message(write)));
+    writes.into_iter().max_by_key(|write| {
+        (
+            names_key(&write.asked, key),
+            has_message(write),
+            is_early(write),
+            write.error.is_none(),
+            Reverse(write.request),
+        )
+    })
 }
 
 fn is_during(message: &Logged, op: &Op) -> bool {
@@ -143,7 +170,12 @@ fn not_stored(records: &Records<'_>, send: &Op, key: u64) -> Option<Explanation>
 
 /// Whether a request to a store is about a key whose name has the number of a log.
 fn names_key(request: &Value, key: u64) -> bool {
-    request["key"].to_string().split(|c: char| !c.is_ascii_digit()).any(|number| number.parse() == Ok(key))
+    has_number(&request["key"], key)
+}
+
+/// Whether a number occurs anywhere in a value, also inside a string.
+fn has_number<T: FromStr + PartialEq + Copy>(value: &Value, wanted: T) -> bool {
+    value.to_string().split(|c: char| !c.is_ascii_digit()).any(|number| number.parse().ok() == Some(wanted))
 }
 
 /// Finds a `cas` of a log that was refused while a node handled `send`. It may belong to a concurrent `send`, and so

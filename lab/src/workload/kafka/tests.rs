@@ -1,9 +1,11 @@
 //! Tests with examples of Maelstrom's anomalies, and of the additional checks.
 
 use crate::check::testing::Run;
+use crate::diagnostic::Event;
 use crate::history::{Answer, Call, Outcome};
 use crate::judgement::Validity;
 use crate::settings::Workload;
+use crate::trace::End;
 use crate::trace::log::{Logged, Party};
 
 /// Builds a run of one client from steps. `S a0` is a send of a that got offset 0, `S a` one that timed out, `S a!` one
@@ -163,5 +165,34 @@ fn only_an_irreversible_anomaly_ends_a_run() {
             ends,
             "{steps:?}"
         );
+    }
+}
+
+#[test]
+fn a_reused_offset_is_shown_with_its_write_however_the_send_ended() {
+    for (ending, completed_ms, outcome) in [
+        ("acknowledged", 210, Outcome::Ok { answer: Answer::Offset(0) }),
+        ("acknowledged before the write", 200, Outcome::Ok { answer: Answer::Offset(0) }),
+        ("rejected", 210, Outcome::Fail { code: 22, text: String::new() }),
+        ("crashed", 210, Outcome::Info { why: "error 13".to_owned() }),
+        ("timed out", 5_200, Outcome::Info { why: "no reply in time".to_owned() }),
+    ] {
+        let mut run = Run::new(Workload::Kafka, 1);
+        run.ok(0, 100, 101, Call::Send { key: 3, value: 7 }, Answer::Offset(0));
+        run.op(0, 200, completed_ms, Call::Send { key: 3, value: 8 }, outcome);
+        run.ok(0, 6_000, 6_001, Call::Poll(vec![(3, 0)]), Answer::Messages(vec![(3, vec![(0, 8)])]));
+
+        // The first write replaces the log. The second belongs to a later send.
+        let mut write = |at_ms, body| {
+            let request = run.send(at_ms, (0, 1), body, End::Arrived);
+            run.send(at_ms, (1, 0), r#"{"type":"cas_ok","in_reply_to":1}"#, End::Arrived);
+            request
+        };
+        let culprit = write(205, r#"{"type":"cas","key":"log-3","from":[7],"to":[8],"msg_id":1}"#);
+        write(900, r#"{"type":"cas","key":"log-3","from":[8],"to":[8,9],"msg_id":1}"#);
+
+        let found = run.diagnostic("kafka");
+        let shown = (Event::Logged(culprit), "last write".to_owned());
+        assert!(found.rule == "inconsistent-offsets" && found.evidence.events.contains(&shown), "{ending}: {found:?}");
     }
 }
