@@ -90,6 +90,15 @@ pub struct Complaint {
     pub detail: String,
 }
 
+impl Complaint {
+    /// Begins the detail if the node has answered one of the lab's own requests with a well-formed error.
+    pub(crate) const REJECTED: &str = "rejected ";
+
+    pub(crate) fn is_rejection(&self) -> bool {
+        self.detail.starts_with(Self::REJECTED)
+    }
+}
+
 /// A message between nodes.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct PeerMessage {

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use crate::history::{Answer, Call, Outcome};
 use crate::settings::Settings;
-use crate::trace::Misdeed;
+use crate::trace::{Complaint, Misdeed};
 use crate::workload::{Fields, Wrong};
 
 /// A message with its body left unparsed.
@@ -84,6 +84,19 @@ pub(super) fn error(fields: &Fields<'_>) -> Read<Outcome> {
     let outcome =
         if is_definite { Outcome::Fail { code, text } } else { Outcome::Info { why: format!("error {code}: {text}") } };
     Ok(outcome)
+}
+
+/// The detail of a complaint about a well-formed error in reply to `request`. `None` for any other reply.
+pub(super) fn rejection(request: &str, fields: &Fields<'_>) -> Option<String> {
+    let code = fields.int("code").filter(|_| is_kind(fields, "error"))?;
+    let text: String = fields.text("text").unwrap_or_default().chars().take(super::MAX_EXCERPT_BYTES).collect();
+    let colon = if text.is_empty() { "" } else { ": " };
+    Some(format!("{}`{request}` with error {code}{colon}{text}", Complaint::REJECTED))
+}
+
+/// The detail of a complaint about a reply to `request` that has another type than `{request}_ok`.
+pub(super) fn describe_other_kind(request: &str, fields: &Fields<'_>, line: &str) -> String {
+    rejection(request, fields).unwrap_or_else(|| format!("expected {request}_ok: {line}"))
 }
 
 /// Parses the reply to an operation.

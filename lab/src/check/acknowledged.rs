@@ -5,7 +5,7 @@
 use super::Found;
 use super::unanswered::{NOT_SUPPORTED, Unanswered, unanswered};
 use super::view::View;
-use crate::history::{Outcome, Phase};
+use crate::history::{Op, Outcome, Phase};
 use crate::trace::Misdeed;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
@@ -23,9 +23,9 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             "No operation was invoked. The nodes did not start, or the run was too short.".to_owned(),
         );
     } else if main.all(|op| op.answer().is_none()) {
-        let symptom = "No operation was acknowledged. Does the node answer requests of this workload, and does it \
-                       flush after each line?";
-        let unknown = found.unknown("no-acknowledgement", symptom.to_owned());
+        let question = " Does the node answer requests of this workload, and does it flush after each line?";
+        let hint = view.hint_if_unanswered(question);
+        let unknown = found.unknown("no-acknowledgement", format!("No operation was acknowledged.{hint}"));
         unknown.evidence = view.explain_failure(&view.history.ops[0]).evidence;
     }
     found
@@ -40,13 +40,30 @@ fn report_unanswered(view: &View<'_>, unanswered: Unanswered<'_>, found: &mut Fo
     failure.label = Some(format!("no valid `{kind}_ok`"));
     failure.explain(violation.map_or_else(|| view.explain_failure(first), |at| view.explain_violation(at)));
 
-    // Any other error comes from a handler that exists, and says nothing about the format of its replies.
-    let may_lack_handler = view.timed_out(first) || matches!(first.outcome, Outcome::Fail { code: NOT_SUPPORTED, .. });
-    if violation.is_none() && may_lack_handler {
-        let keys = view.settings.workload.data_type().keys(&first.call);
-        let keys: String = keys.iter().map(|key| format!(", `{key}`")).collect();
-        failure.append(&format!(" The reply needs the type `{kind}_ok`{keys} and `in_reply_to`."));
+    if violation.is_some() {
+        return;
     }
+
+    let keys = view.settings.workload.data_type().keys(&first.call);
+    let keys: String = keys.iter().map(|key| format!(", `{key}`")).collect();
+    let reply = format!("the type `{kind}_ok`{keys} and `in_reply_to`");
+
+    // An error shows that the node can format a reply. Unless it is the node's own error 10, a handler exists too.
+    let mut requests = view.history.ops.iter().filter(|op| view.settings.workload.request(&op.call) == kind);
+    match requests.find(|op| !view.timed_out(op) && !op.is_in_flight()) {
+        None => failure.append(&format!(" The reply needs {reply}.")),
+        Some(rejected) if lacks_handler(view, rejected) => {
+            failure.append(&format!(" Add a handler for `{kind}`, which answers with {reply}."));
+        }
+        Some(_) => {}
+    }
+}
+
+/// Whether a node has rejected an operation as not supported, and has not merely passed on that error from a service.
+fn lacks_handler(view: &View<'_>, op: &Op) -> bool {
+    let calls = view.trace.service_calls(view.settings, op.node, op.invoked_us..=op.completed_us);
+    matches!(op.outcome, Outcome::Fail { code: NOT_SUPPORTED, .. })
+        && calls.iter().all(|call| call.error != Some(NOT_SUPPORTED))
 }
 
 #[cfg(test)]
@@ -65,21 +82,38 @@ mod tests {
     }
 
     #[test]
-    fn the_format_of_the_reply_is_advised_only_if_a_handler_may_be_missing() {
-        for (outcome, completed_ms, is_advised) in [
-            (Outcome::Fail { code: 20, text: "key does not exist".into() }, 1, false),
-            (Outcome::Info { why: "error 13: crash".into() }, 1, false),
-            (Outcome::Fail { code: 10, text: "not supported".into() }, 1, true),
-            (Outcome::Info { why: "no reply".into() }, 5_000, true),
+    fn the_format_of_the_reply_is_advised_only_if_the_node_sends_none() {
+        let timeout = (Outcome::Info { why: "no reply".into() }, 5_000);
+        let definite = (Outcome::Fail { code: 20, text: "key does not exist".into() }, 1);
+        let indefinite = (Outcome::Info { why: "error 13: crash".into() }, 1);
+        let unsupported = (Outcome::Fail { code: 10, text: "not supported".into() }, 1);
+
+        for (outcomes, ending) in [
+            (vec![timeout.clone()], "The reply needs the type `read_ok`, `value` and `in_reply_to`."),
+            (vec![definite.clone()], "to n0 at 0.00 s."),
+            (vec![indefinite], "to n0 at 0.00 s."),
+            (vec![timeout, definite], "to n0 at 0.00 s."),
+            (vec![unsupported], "which answers with the type `read_ok`, `value` and `in_reply_to`."),
         ] {
             let mut run = Run::new(Workload::GCounter, 1);
             run.trace.main_until_us *= 2;
-            run.op(0, 0, completed_ms, Call::Read, outcome);
+            for (outcome, completed_ms) in outcomes {
+                run.op(0, 0, completed_ms, Call::Read, outcome);
+            }
 
             let symptom = run.diagnostic("acknowledged").symptom;
-            assert!(symptom.starts_with("No `read` succeeded"), "{symptom}");
-            assert_eq!(symptom.contains("The reply needs"), is_advised, "{symptom}");
+            assert!(symptom.starts_with("No `read` succeeded") && symptom.ends_with(ending), "{symptom}");
         }
+    }
+
+    #[test]
+    fn a_node_that_sends_errors_is_not_asked_whether_it_answers() {
+        let mut run = Run::new(Workload::Broadcast, 1);
+        run.fail(0, 100, Call::Add(7));
+
+        let findings = run.judge().findings;
+        assert!(findings.iter().any(|finding| finding.message == "No operation was acknowledged."), "{findings:?}");
+        assert!(findings.iter().all(|finding| !finding.message.contains('?')), "{findings:?}");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
+use super::unanswered::NOT_SUPPORTED;
 use super::view::View;
 use crate::diagnostic::{Event, Evidence, Explanation};
 use crate::history::{Call, Op};
@@ -16,8 +17,10 @@ use crate::trace::{Complaint, Misdeed};
 /// A message that a node sends within this time of a request, or of its reply, is taken to be sent for that request.
 pub(crate) const REACTION_US: Micros = SECOND / 50;
 
-const TOPOLOGY_CAUSE: &str = concat!(
-    "`topology` got no valid reply. ",
+/// Go's `bufio.Scanner`, and with it Maelstrom's Go library, stops at a longer line.
+const LONG_LINE_BYTES: usize = 64 << 10;
+
+const TOPOLOGY_ADVICE: &str = concat!(
     r#"Answer {"type":"topology","topology":{"n0":["n1"],"n1":["n0"]},"msg_id":1} "#,
     r#"with {"type":"topology_ok","in_reply_to":1}. A node may ignore these neighbours."#,
 );
@@ -169,6 +172,12 @@ impl View<'_> {
             line = Some(entry);
         }
 
+        if complaint.what.is_failure()
+            && let Some((at, bytes)) = self.last_long_input(complaint)
+        {
+            evidence = evidence.noted(Event::Logged(at), format!("a line of {bytes} bytes"));
+        }
+
         let input = self.explain_input(complaint, line);
         evidence.value = input.evidence.value;
         evidence.events.extend(input.evidence.events);
@@ -180,11 +189,29 @@ impl View<'_> {
         Explanation { evidence, cause }
     }
 
+    /// The last long line that a node received before a violation: its index in the log, and its length.
+    fn last_long_input(&self, complaint: &Complaint) -> Option<(usize, usize)> {
+        let earlier = self.trace.journeys.log.during(0..=complaint.at_us).rev();
+        let inputs =
+            earlier.filter(|(_, entry)| entry.to == Party::Server(complaint.node) && self.trace.was_delivered(entry));
+
+        // The log has only the body, and the trace the length of a whole line between servers.
+        let length =
+            |entry: &Logged| entry.message.map_or(entry.body.len(), |at| self.trace.messages[at].bytes as usize);
+        inputs.map(|(at, entry)| (at, length(entry))).find(|(_, bytes)| *bytes > LONG_LINE_BYTES)
+    }
+
     /// Finds the input that led to a violation: `topology`, an operation, or else the node's last input.
     fn explain_input(&self, complaint: &Complaint, offending_line: Option<&Logged>) -> Explanation {
         if let Some(at) = self.failed_topology(complaint) {
             let evidence = Evidence::default().with([Event::Logged(at)]);
-            return Explanation { evidence, cause: Some(TOPOLOGY_CAUSE.to_owned()) };
+            let cause = match offending_line.and_then(Logged::error_code) {
+                None => Some(format!("`topology` got no valid reply. {TOPOLOGY_ADVICE}")),
+                Some(NOT_SUPPORTED) => Some(format!("the node has no handler for `topology`. {TOPOLOGY_ADVICE}")),
+                // The handler exists, and its error says what went wrong.
+                Some(_) => None,
+            };
+            return Explanation { evidence, cause };
         }
 
         let Complaint { node, at_us, .. } = *complaint;

@@ -84,7 +84,14 @@ fn describe(view: &View<'_>, what: Misdeed, complaints: &[&Complaint]) -> String
     let at = view.time(first.at_us);
     let detail = first.detail.trim_end_matches('.');
     let stop = if detail.ends_with(['?', '!']) { "" } else { "." };
-    format!("{node} {} at {at}: {detail}{stop}{rest} {}", violation(what), consequence(what)).trim_end().to_owned()
+    let text = if first.is_rejection() {
+        // The error is neither late nor malformed, as the words for its kind of violation would claim.
+        let consequence = if what.fails_maelstrom() { consequence(what) } else { "" };
+        format!("{node} {detail}{stop}{rest} {consequence}")
+    } else {
+        format!("{node} {} at {at}: {detail}{stop}{rest} {}", violation(what), consequence(what))
+    };
+    text.trim_end().to_owned()
 }
 
 /// Describes a complaint without its time and the line that it quotes.
@@ -196,6 +203,14 @@ mod tests {
         run.complain(200, 2, Misdeed::MalformedLine, "x");
         run.complain(300, 0, Misdeed::MalformedLine, "x");
         run.finds("protocol", Validity::Invalid, &["n1", "\"hello\": no JSON", "2 more of this kind, by n0, n2"]);
+    }
+
+    #[test]
+    fn a_rejected_request_of_the_lab_is_not_called_a_malformed_reply() {
+        let mut run = Run::new(Workload::Broadcast, 1);
+        run.complain(100, 0, Misdeed::BadReply, "rejected `configure` with error 10: unknown");
+
+        assert_eq!(run.diagnostic("protocol").symptom, "n0 rejected `configure` with error 10: unknown.");
     }
 
     #[test]

@@ -14,7 +14,8 @@ const MALFORMED_TIMEOUT_US: Micros = 2 * SECOND;
 const SUCCESS_TIMEOUT_US: Micros = 10 * SECOND;
 /// With this many operations, a trial has almost certainly tried both reads and writes.
 const TRIAL_OPERATIONS: usize = 20;
-pub(super) const NOT_SUPPORTED: i64 = 10;
+/// The error code with which a node reports that it has no handler for a request.
+pub(crate) const NOT_SUPPORTED: i64 = 10;
 
 /// A kind of request that never succeeded.
 pub(super) struct Unanswered<'a> {

@@ -136,6 +136,13 @@ impl<'a> View<'a> {
         format!(": it was killed, restarted at {}, and never requested the data it had lost", self.time(event.at_us))
     }
 
+    /// Returns a hint for nodes that send no replies, unless some operation was rejected in time.
+    pub(crate) fn hint_if_unanswered(&self, hint: &'static str) -> &'static str {
+        let is_unanswered = |op: &Op| op.is_in_flight() || op.timed_out(self.settings.timeout_us);
+        let mut unsuccessful = self.history.ops.iter().filter(|op| op.answer().is_none());
+        if unsuccessful.all(is_unanswered) { hint } else { "" }
+    }
+
     /// A suffix for a finding about the final state, if that state cannot be judged.
     pub(crate) fn recovery_hint(&self) -> String {
         if self.had_time_to_converge() { String::new() } else { self.deadline.hint(self.has_recovery_option) }

@@ -54,6 +54,12 @@ impl Logged {
     pub(crate) fn json(&self) -> serde_json::Value {
         str::from_utf8(&self.body).ok().and_then(|body| body.parse().ok()).unwrap_or_default()
     }
+
+    /// The code of a well-formed error.
+    pub(crate) fn error_code(&self) -> Option<i64> {
+        let body = self.json();
+        body["code"].as_i64().filter(|_| body["type"] == "error")
+    }
 }
 
 /// The cause of a malformed line, if it has one JSON object directly after another.

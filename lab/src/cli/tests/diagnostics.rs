@@ -103,3 +103,18 @@ fn a_reused_offset_is_shown_with_the_last_write_of_the_later_send() {
     let parts = ["inconsistent-offsets", "→ lin-kv cas ", "from=[1] to=[2]", "last write"];
     assert!(fails("no_append", "challenge 5a", &parts) <= 25);
 }
+
+#[test]
+fn a_crash_is_shown_with_the_last_input_over_64_kib() {
+    // Each value travels with 70,000 bytes, and its receiver exits at the next request of a client.
+    let source = FLOOD
+        .replace(r#"type="push","#, r#"type="push", padding="x" * 70_000,"#)
+        .replace("    kind, more =", "    if seen[-1:] == ['long']: sys.exit('token too long')\n    kind, more =")
+        .replace("elif kind !=", "elif 'padding' in body: seen.append('long')\n    elif kind !=");
+
+    let (_, output) = run_with_status("long", "challenge 3b", &source);
+
+    assert_contains(&one_line(&output), &["token too long"]);
+    let row = output.lines().find(|line| line.contains("  push "));
+    assert!(row.is_some_and(|row| row.contains("a line of 700")), "{output}");
+}

@@ -36,6 +36,39 @@ fn the_lines_of_several_runs_end_with_whole_sentences() {
 }
 
 #[test]
+fn an_error_from_a_handler_gets_no_advice_on_the_reply() {
+    let fails = "send(message['src'], type='error', code=13, text='no disk', in_reply_to=body['msg_id']); continue";
+    for (request, command, error) in [
+        ("topology", "challenge 3a", "n0 rejected `topology` with error 13: no disk."),
+        ("write_ok", "challenge 3a", "n0 rejected `init` with error 13: no disk."),
+        ("read", "challenge 3a", "error 13: no disk"),
+        ("bench_write", "experiment kv --node-count 2", r#"n0 rejected bench_write: "no disk""#),
+    ] {
+        // The node answers `init` when it receives `write_ok`.
+        let restore = "message, body = (init, init['body']) if kind == 'write_ok' else (message, body)";
+        let branch = format!("if kind == '{request}': {restore}; {fails}\n    if kind == \"write_ok\"");
+        let output = run("error", command, &FLOOD.replace("if kind == \"write_ok\"", &branch));
+
+        assert_contains(&output, &[error]);
+        for advice in ["The reply needs", "answers with", "Answer {", "Reply:", "instead of", "expected ", "in time"] {
+            assert!(!output.contains(advice), "{request}, {advice}: {output}");
+        }
+    }
+}
+
+#[test]
+fn an_error_10_from_a_service_is_not_taken_for_a_missing_handler() {
+    let asks = "elif kind == 'read': waiting = message; send('seq-kv', type='get', msg_id=2); continue";
+    let passes_on =
+        "elif kind == 'error': send(waiting['src'], **{**body, 'in_reply_to': waiting['body']['msg_id']}); continue";
+
+    let output = run("relayed", "challenge 3a", &with_branches(&format!("{asks}\n    {passes_on}")));
+
+    assert_contains(&output, &["No `read` succeeded: error 10", "→ seq-kv get"]);
+    assert!(!output.contains("`in_reply_to`"), "{output}");
+}
+
+#[test]
 fn a_later_crash_is_not_blamed_on_topology() {
     let output = run("crash", "challenge 3a", &with_branches("elif kind == 'read': 1 / 0"));
     assert!(output.contains("ZeroDivisionError") && !output.contains("`topology`"), "{output}");

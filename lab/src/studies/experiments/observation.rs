@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::bench::{Bench, Probe, Sample};
+use crate::check::NOT_SUPPORTED;
 use crate::check::view::View;
 use crate::diagnostic::{Diagnosis, Diagnostic};
 use crate::history::History;
@@ -148,11 +149,17 @@ pub(super) fn require(
     }
     let Some(mistake) = run.mistake() else { return Ok(()) };
 
+    // Any other error comes from a handler that exists, so its author knows the request and the reply.
+    let needed = format!("this experiment needs a node that answers `{kind}`. {mistake}");
+    if run.samples(kind).any(|sample| sample.reply["code"].as_i64().is_some_and(|code| code != NOT_SUPPORTED)) {
+        return Err(needed);
+    }
+
     let mut request = json!({"type": kind, "msg_id": 1});
     for (key, value) in fields.as_object().into_iter().flatten() {
         request[key] = value.clone();
     }
-    Err(format!("this experiment needs a node that answers `{kind}`. {mistake}\nRequest: {request}\nReply:   {reply}"))
+    Err(format!("{needed}\nRequest: {request}\nReply:   {reply}"))
 }
 
 /// A run that consists of one request.

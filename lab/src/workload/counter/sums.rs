@@ -34,7 +34,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 fn check_final_totals(view: &View<'_>, reads: &[Read<'_>], found: &mut Found) {
     let sums = Sums::new(view, Rejected::Excluded);
     if sums.acknowledged == 0 {
-        found.unknown("no-acknowledgement", "No increment was acknowledged: does the node answer?".to_owned());
+        let hint = view.hint_if_unanswered(" Does the node answer?");
+        found.unknown("no-acknowledgement", format!("No increment was acknowledged.{hint}"));
     } else if reads.is_empty() {
         found.unknown("no-final-read", "No final read was acknowledged, so the sum is not known.".to_owned());
     }

@@ -88,9 +88,10 @@ fn report(view: &View<'_>, figures: &SetFigures, losses: Vec<Loss>, unread: usiz
     if !losses.is_empty() {
         report_losses(view, losses, found);
     } else if figures.acknowledged == 0 {
+        let hint = view.hint_if_unanswered(" Does the node answer?");
         found.unknown(
             "no-acknowledgement",
-            format!("{} submitted and none was acknowledged: does the node answer?", were(figures.attempted, "value")),
+            format!("{} submitted and none was acknowledged.{hint}", were(figures.attempted, "value")),
         );
     } else if figures.stable == 0 {
         found.unknown(

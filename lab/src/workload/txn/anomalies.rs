@@ -49,7 +49,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 
     let mut found = Found::default();
     if txns == 0 {
-        found.unknown("no-acknowledgement", "No transaction was acknowledged: does the node answer?".to_owned());
+        let hint = view.hint_if_unanswered(" Does the node answer?");
+        found.unknown("no-acknowledgement", format!("No transaction was acknowledged.{hint}"));
     }
     if let Some(symptom) = describe_empty_reads(view) {
         found.warn("empty-reads", symptom);
