@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, HashMap};
 use super::route::{Learning, Spread};
 use super::{Event, Evidence, Example, Explanation, MAX_LISTED, listed};
 use crate::history::{Call, History};
-use crate::settings::{SECOND, Settings};
+use crate::settings::{Micros, SECOND, Settings};
 use crate::trace::Trace;
+use crate::trace::patterns::Retries;
 
 /// The number of messages that are parsed for their type.
 const MAX_SAMPLES: usize = 2_000;
@@ -18,6 +19,8 @@ const MAX_TYPE_CHARS: usize = 30;
 const MANY_REPLIES_PERCENT: usize = 25;
 /// No timer with a sensible interval sends one peer this many messages per second.
 const RESTLESS_LINK_PER_S: u64 = 500;
+/// Retries with a shorter pause are too fast: a reply can take as long, even in a healthy network.
+const MIN_RETRY_PAUSE_US: Micros = SECOND / 5;
 /// The number of messages that show a repetition.
 const MAX_REPEATS: usize = 3;
 
@@ -62,19 +65,17 @@ pub(crate) fn too_many(settings: &Settings, history: &History, trace: &Trace) ->
         listed(kinds.iter().map(|kind| format!("{} % `{}`", kind.percent, kind.name)))
     );
 
-    let endless = explain_forwarding_loop(settings, trace).or_else(|| explain_restless_link(settings, trace));
-    let is_endless = endless.is_some();
+    let repeated = explain_forwarding_loop(settings, trace)
+        .or_else(|| explain_restless_link(settings, trace))
+        .or_else(|| explain_retries(settings, trace, typical_value(history)?));
+    let replies = kinds.iter().find(|kind| kind.is_reply && kind.percent >= MANY_REPLIES_PERCENT);
     let Explanation { mut evidence, cause } =
-        endless.or_else(|| explain_single_values(settings, history, trace)).unwrap_or_default();
+        repeated.or_else(|| explain_single_values(settings, history, trace, replies)).unwrap_or_default();
 
-    let mut cause = cause.unwrap_or_else(|| {
-        format!("nodes send `{}` too often. Batch for longer, or send to fewer peers.", commonest.name)
+    let cause = cause.unwrap_or_else(|| {
+        let replies = replies.map(|replies| format!(" Each `{}` counts too.", replies.name)).unwrap_or_default();
+        format!("nodes send `{}` too often. Batch for longer, or send to fewer peers.{replies}", commonest.name)
     });
-    if !is_endless
-        && let Some(replies) = kinds.iter().find(|kind| kind.is_reply && kind.percent >= MANY_REPLIES_PERCENT)
-    {
-        cause += &format!(" Each `{}` counts too: acknowledge batches, not single values.", replies.name);
-    }
 
     for kind in kinds.iter().take(MAX_LISTED) {
         evidence = evidence.noted(Event::Logged(kind.example), format!("{} % of the messages", kind.percent));
@@ -88,9 +89,36 @@ fn on_link(trace: &Trace, from: usize, to: usize) -> impl Iterator<Item = usize>
     messages.filter(move |(_, sent)| sent.from as usize == from && sent.to as usize == to).map(|(at, _)| at)
 }
 
-/// Finds a value that circles.
+/// A value from the middle of the run.
+fn typical_value(history: &History) -> Option<i64> {
+    let mut later = history.ops[history.ops.len() / 2..].iter();
+    later.find_map(|op| if let Call::Add(value) = op.call { Some(value) } else { None })
+}
+
+/// Explains the copies of a value with a node's retries, if forwarding cannot account for them.
+pub(crate) fn explain_retries(settings: &Settings, trace: &Trace, value: i64) -> Option<Explanation> {
+    let Retries { from, to, messages, pause_us } = trace.retries(value)?;
+    let remedy = if pause_us < MIN_RETRY_PAUSE_US {
+        "Make the pause between retries longer than a reply takes, and stop once the peer has acknowledged the value."
+    } else {
+        "Stop retrying once the peer has acknowledged the value."
+    };
+    let cause = format!(
+        "{} sent {value} to {} again and again, after a pause of {:.1} ms, although it had arrived. {remedy}",
+        settings.id(from),
+        settings.id(to),
+        pause_us as f64 / 1e3
+    );
+    Some(Explanation { evidence: copies(value, messages.into_iter()), cause: Some(cause) })
+}
+
+/// Finds a value that circles, or that a node keeps retrying.
 fn explain_forwarding_loop(settings: &Settings, trace: &Trace) -> Option<Explanation> {
     let found = trace.forwarding_loop()?;
+    if let Some(retries) = explain_retries(settings, trace, found.value) {
+        return Some(retries);
+    }
+
     let crossings = on_link(trace, found.from, found.to).filter(|at| trace.journeys.carried(*at, found.value));
     let cause = format!(
         "an endless forwarding loop: {} delivered {} to {} {} times. Forward a value only if it is new, and stop \
@@ -127,10 +155,14 @@ fn explain_restless_link(settings: &Settings, trace: &Trace) -> Option<Explanati
     Some(Explanation { evidence, cause: Some(cause) })
 }
 
-/// Follows a value from the middle of the run, if values travel in messages of their own.
-fn explain_single_values(settings: &Settings, history: &History, trace: &Trace) -> Option<Explanation> {
-    let mut later = history.ops[history.ops.len() / 2..].iter();
-    let value = later.find_map(|op| if let Call::Add(value) = op.call { Some(value) } else { None })?;
+/// Follows a typical value, if values travel in messages of their own. `replies` is a frequent type of reply.
+fn explain_single_values(
+    settings: &Settings,
+    history: &History,
+    trace: &Trace,
+    replies: Option<&Kind>,
+) -> Option<Explanation> {
+    let value = typical_value(history)?;
     let mut alone = Spread::of(history, trace, value)?.carriers;
     alone.retain(|carrier| trace.journeys.values(carrier.message).is_some_and(|values| values.eq([(value, value)])));
 
@@ -143,7 +175,7 @@ fn explain_single_values(settings: &Settings, history: &History, trace: &Trace) 
     let sent_to = |node| alone.iter().filter(move |carrier| carrier.to == node).map(|carrier| carrier.message);
     let busiest = (0..settings.nodes).max_by_key(|node| sent_to(*node).count())?;
     let is_redundant = 2 * sent > 3 * needed;
-    let cause = if is_redundant {
+    let mut cause = if is_redundant {
         format!(
             "nodes sent {value} in {sent} messages of its own, although {needed} reach every node. Forward along a \
              tree, and send several values in one message."
@@ -151,6 +183,9 @@ fn explain_single_values(settings: &Settings, history: &History, trace: &Trace) 
     } else {
         format!("nodes sent {value} in {sent} messages of its own. Send several values in one message.")
     };
+    if let Some(replies) = replies {
+        cause += &format!(" Each `{}` counts too: acknowledge batches, not single values.", replies.name);
+    }
     Some(Explanation { evidence: copies(value, sent_to(busiest)), cause: Some(cause) })
 }
 

@@ -5,15 +5,19 @@ use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
-use super::Trace;
 use super::journeys::End;
 use super::log::{Logged, Party};
+use super::{PeerMessage, Trace};
 use crate::settings::{Micros, SECOND, Service, Settings};
 
 /// A value circles if it crosses one link this often, and another value does so too.
 const LOOP_CROSSINGS: usize = 10;
 /// Without a second value it takes this many crossings, because the integer could be a constant in a heartbeat.
 const SINGLE_LOOP_CROSSINGS: usize = 5_000;
+/// A node retries a value if it delivers this many more copies to a peer than forwarding explains.
+const MIN_RETRIES: usize = 5;
+/// The number of a value's messages that are searched for retries.
+const MAX_RETRY_SAMPLES: usize = 5_000;
 /// A node is busy with a service if it sends it this many requests for each one that it receives from a client.
 const BUSY_REQUESTS: usize = 10;
 /// A node that pauses for longer between a reply and its next request may only be polling in the background.
@@ -85,6 +89,16 @@ pub(crate) struct Loop {
     pub from: usize,
     pub to: usize,
     pub crossings: usize,
+}
+
+/// The copies of one value that a node has delivered to a peer of its own accord.
+pub(crate) struct Retries {
+    pub from: usize,
+    pub to: usize,
+    /// Indices into [`Trace::messages`].
+    pub messages: Vec<usize>,
+    /// The median time between two of them.
+    pub pause_us: Micros,
 }
 
 /// The requests of a node to a service while a client was waiting.
@@ -266,6 +280,48 @@ impl Trace {
             }
         }
         None
+    }
+
+    /// Finds a node that resends a value, as opposed to one that forwards each copy that it receives.
+    ///
+    /// A forwarding node sends a peer one copy for each that it has received, or two if it has two ways of choosing
+    /// peers. Acknowledgements may quote the value, so only messages of the type that first carried it count.
+    pub(crate) fn retries(&self, value: i64) -> Option<Retries> {
+        let is_copy = |message: &usize| {
+            let is_alone = self.journeys.values(*message).is_some_and(|values| values.eq([(value, value)]));
+            is_alone && matches!(self.journeys.end(*message), Some((End::Arrived, _)))
+        };
+        let logged = self.journeys.log.entries.iter();
+        let copies = logged.filter_map(|entry| Some((entry.message.filter(is_copy)?, entry.json()["type"].clone())));
+
+        let mut first_type = None;
+        let mut received: HashMap<u32, usize> = HashMap::new();
+        let mut links: HashMap<_, Vec<usize>> = HashMap::new();
+        for (message, kind) in copies.take(MAX_RETRY_SAMPLES) {
+            if *first_type.get_or_insert_with(|| kind.clone()) != kind {
+                continue;
+            }
+
+            let PeerMessage { from, to, .. } = self.messages[message];
+            *received.entry(to).or_default() += 1;
+            let sent = links.entry((from, to)).or_default();
+            sent.push(message);
+
+            let forwarded_at_most = 2 * received.get(&from).copied().unwrap_or(0);
+            if sent.len() > forwarded_at_most + MIN_RETRIES {
+                let pause_us = self.median_pause_us(sent);
+                return Some(Retries { from: from as usize, to: to as usize, messages: sent.clone(), pause_us });
+            }
+        }
+        None
+    }
+
+    /// The median time between consecutive ones of at least two messages.
+    fn median_pause_us(&self, messages: &[usize]) -> Micros {
+        let pause = |[earlier, later]: &[usize; 2]| self.messages[*later].sent_us - self.messages[*earlier].sent_us;
+        let mut pauses: Vec<Micros> = messages.array_windows().map(pause).collect();
+        pauses.sort_unstable();
+        pauses[pauses.len() / 2]
     }
 
     /// Considers only messages with a single value, because periodic gossip of the whole set is not a loop.

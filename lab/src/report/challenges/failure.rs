@@ -226,15 +226,43 @@ mod tests {
         assert_eq!(cause(2, 1), None, "a fast route does not explain slow reads");
     }
 
-    /// A run of 3b on a late lab, with some of its 200 operations, and `messages` from n0 to n1.
-    fn run_of_3b(operations: u64, messages: u64, body: fn(u64) -> String) -> Run {
+    /// The sender and the receiver of the message with this number, and its body.
+    type Traffic = fn(u64) -> ((usize, usize), String);
+
+    fn timer(_: u64) -> ((usize, usize), String) {
+        ((0, 1), r#"{"type":"tick"}"#.to_owned())
+    }
+
+    /// n0 and n1 send two values back and forth.
+    fn forwarding(number: u64) -> ((usize, usize), String) {
+        let link = if number % 4 < 2 { (0, 1) } else { (1, 0) };
+        (link, format!(r#"{{"type":"share","message":{}}}"#, number % 2))
+    }
+
+    /// n0 sends two values, and n1 acknowledges each copy with a message that quotes its value.
+    fn retrying(number: u64) -> ((usize, usize), String) {
+        let (link, kind) = if number % 4 < 2 { ((0, 1), "share") } else { ((1, 0), "got") };
+        (link, format!(r#"{{"type":"{kind}","message":{}}}"#, number % 2))
+    }
+
+    /// A run of 3b on a late lab, with some of its 200 operations, and `messages` between n0 and n1.
+    fn run_of_3b(operations: u64, messages: u64, traffic: Traffic) -> Run {
         let mut run = Run::new(Workload::Broadcast, 5);
-        (run.settings.rate, run.settings.time_limit_us, run.settings.falls_silent) = (20.0, 10 * SECOND, false);
+        run.settings.rate = 20.0;
+        run.settings.time_limit_us = 10 * SECOND;
+        run.settings.falls_silent = false;
         run.trace.lateness.worst_us = 2 * SECOND;
+
         let values: Vec<i64> = (0..operations as i64).collect();
-        values.iter().for_each(|value| _ = run.add(0, 0, 1, *value));
+        for value in &values {
+            run.add(0, 0, 1, *value);
+        }
         run.end(&values);
-        (0..messages).for_each(|at| _ = run.send(at * 10_000 / messages, (0, 1), &body(at), End::Arrived));
+
+        for number in 0..messages {
+            let (link, body) = traffic(number);
+            run.send(number * 10_000 / messages, link, &body, End::Arrived);
+        }
         run.trace.final_us = 10 * SECOND;
         run
     }
@@ -251,23 +279,39 @@ mod tests {
 
     #[test]
     fn a_harmful_flood_fails_a_challenge_and_the_machine_is_not_blamed() {
-        let timer: fn(u64) -> String = |_| r#"{"type":"tick"}"#.to_owned();
-        let forwarding: fn(u64) -> String = |at| format!(r#"{{"type":"share","message":{}}}"#, at % 2);
-        for (body, cause) in
-            [(timer, "n0 sends to n1 almost without a pause"), (forwarding, "an endless forwarding loop")]
-        {
-            let (validity, text) = screen(3, run_of_3b(20, 11_000, body));
+        for (traffic, cause, message) in [
+            (timer as Traffic, "n0 sends to n1 almost without a pause", "  tick"),
+            (forwarding, "an endless forwarding loop", "  share"),
+        ] {
+            let (validity, text) = screen(3, run_of_3b(20, 11_000, traffic));
+
             assert!(validity == Validity::Invalid && text.contains(&format!("\nLikely cause: {cause}")), "{text}");
-            assert!(text.contains("n1  tick") != text.contains("n1  share") && !text.contains("machine"), "{text}");
+            assert!(text.contains(message) && !text.contains("machine"), "{text}");
         }
+
         let (validity, text) = screen(3, run_of_3b(200, 21_000, timer));
         assert!(validity == Validity::Valid && text.contains("flooded") && !text.contains("machine"), "{text}");
         assert_eq!(screen(3, run_of_3b(200, 21_000, forwarding)).0, Validity::Invalid);
     }
 
     #[test]
+    fn a_node_that_only_retries_gets_advice_on_its_retries_and_not_on_forwarding() {
+        // Every fourth message is a copy of the same value, so in 10 s the pauses are 4 ms and 500 ms.
+        for (messages, advice) in [
+            (10_000, "4.0 ms, although it had arrived. Make the pause between retries longer"),
+            (80, "500.0 ms, although it had arrived. Stop retrying"),
+        ] {
+            let mut run = run_of_3b(20, messages, retrying);
+            run.trace.lateness.worst_us = 0;
+
+            let (_, text) = screen(3, run);
+            assert!(text.contains(advice) && !text.contains("orward"), "{text}");
+        }
+    }
+
+    #[test]
     fn few_operations_are_only_a_warning() {
-        let mut run = run_of_3b(20, 0, |_| String::new());
+        let mut run = run_of_3b(20, 0, timer);
         run.trace.lateness.worst_us = 0;
         let (validity, text) = screen(3, run);
         assert!(validity == Validity::Valid && text.contains("invoked 20 of about 200 operations"), "{text}");
