@@ -1,27 +1,30 @@
 //! Checks that the fraction of operations that `--availability` requires succeeds.
 //!
-//! Maelstrom checks this too. Without the option, only the lab warns of many rejections.
+//! Maelstrom checks this too. Without the option, only the lab warns of many rejections. Only the lab reports a
+//! handler that hangs.
 
 use std::collections::BTreeMap;
 
-use super::Found;
 use super::view::View;
+use super::{Found, hanging};
 use crate::history::Outcome;
 
 /// Warn if nodes reject more than this fraction of the operations, and more than [`WARN_COUNT`].
 const WARN_FRACTION: f64 = 0.05;
 const WARN_COUNT: usize = 5;
 
-#[allow(clippy::cast_precision_loss)]
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
-    let Some(wanted) = view.settings.availability else {
-        if let Some(symptom) = describe_rejections(view) {
-            found.warn("rejections", symptom);
-        }
-        return found;
-    };
+    if let Some(wanted) = view.settings.availability {
+        check_share(view, wanted, &mut found);
+    } else if let Some(symptom) = describe_rejections(view) {
+        found.warn("rejections", symptom);
+    }
+    hanging::check(view, &mut found);
+    found
+}
 
+fn check_share(view: &View<'_>, wanted: f64, found: &mut Found) {
     let completed = || view.history.counted().filter(|op| !op.is_in_flight());
     let all = completed().count();
     let ok = view.history.counted().filter(|op| op.answer().is_some()).count();
@@ -40,7 +43,6 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             failure.is_irreversible = wanted >= 100.0 && !view.timed_out(first);
         }
     }
-    found
 }
 
 /// Returns a warning if nodes rejected many operations. Operations on a node that is down do not count.

@@ -107,6 +107,8 @@ impl Diagnostic {
     pub(crate) const FLOOD: &str = "flood";
     /// The rule for running nodes that answer no final read.
     pub(crate) const SILENT_NODES: &str = "silent-nodes";
+    /// The rule for a running node that no longer answers one kind of request.
+    pub(crate) const HANGING_HANDLER: &str = "hanging-handler";
 
     /// The judge fills in the checker.
     pub(crate) fn new(rule: &'static str, validity: Validity, symptom: String) -> Self {

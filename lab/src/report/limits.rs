@@ -221,7 +221,9 @@ pub(super) fn maelstrom_failure(run: &Run<'_>) -> Option<MaelstromFailure> {
 fn broadcast(run: &Run<'_>) -> Vec<Limit> {
     let is_valid = run.judgement.validity == Validity::Valid;
     let all_answer = run.history.unanswered_final_reads(|call| *call == Call::Read).is_empty();
-    let is_valid_for_challenge = all_answer && maelstrom_failure(run).is_none();
+    let is_unavailable = |finding: &Finding| finding.checker == "availability" && finding.validity != Validity::Valid;
+    let is_available = !run.judgement.findings.iter().any(is_unavailable);
+    let is_valid_for_challenge = all_answer && is_available && maelstrom_failure(run).is_none();
 
     let mut differs = differences_from_standard(run);
     differs.extend(other_faults(run, &[]));

@@ -76,7 +76,7 @@ fn an_ignored_request_is_not_called_a_malformed_reply() {
 fn without_a_cause_the_first_timeout_is_shown() {
     let stops = FLOOD.replace("elif kind !=", "elif body.get('message', 0) > 2: continue\n    elif kind !=");
     let output = run("stops", "challenge 3a", &stops);
-    assert_contains(&output, &["The first to time out was `broadcast` to n0", "3a: passed"]);
+    assert_contains(&output, &["→ n0 broadcast 3 no reply in time; first of ", "3a: not passed"]);
 
     for command in ["challenge 3a", "test --node-count 1"] {
         let output = run("stops", command, &stops.replace("seen or None", "seen[1:]"));

@@ -32,9 +32,11 @@ impl Challenge {
             return Some(self.allow_for_overload(run, Failure::by_maelstrom(run, failure)));
         }
 
-        // 3. Every running node answers a final read. Otherwise nodes that hang would pass with their earlier replies.
-        if let Some(silent) = silent_nodes(run) {
-            return Some(self.allow_for_overload(run, Failure::invalid(silent.clone())));
+        // 3. No node hangs: each answers a final read and, without faults, every kind of request until the end. Otherwise
+        // nodes that hang would pass with their earlier replies.
+        if let Some(hang) = hanging_nodes(run) {
+            let failure = Failure { validity: hang.validity, ..Failure::invalid(hang.clone()) };
+            return Some(self.allow_for_overload(run, failure));
         }
 
         // 4. Maelstrom's rules have enough to judge. An aborted run, for example, is "not judged".
@@ -79,7 +81,7 @@ impl Challenge {
         }
 
         // A slow machine raises latencies. It raises the cost per operation only if clients miss their rate.
-        let misses_only_a_limit = maelstrom_failure(run).is_none() && silent_nodes(run).is_none();
+        let misses_only_a_limit = maelstrom_failure(run).is_none() && hanging_nodes(run).is_none();
         if misses_only_a_limit {
             let has_missed_rate = !judgement.passed.contains(&"throughput");
             return self.limit(run).is_some_and(|limit| limit.is_cost_met()) || has_missed_rate;
@@ -113,11 +115,13 @@ impl Challenge {
     }
 }
 
-/// The failure of running nodes that answered no final read.
-fn silent_nodes<'a>(run: &'a Report<'_>) -> Option<&'a Diagnostic> {
-    run.diagnostics
-        .iter()
-        .find(|diagnostic| diagnostic.rule == Diagnostic::SILENT_NODES && diagnostic.validity == Validity::Invalid)
+/// The failure of running nodes that answered no final read, or else of a handler that hangs. On a stalled machine, the
+/// latter is `Unknown`.
+fn hanging_nodes<'a>(run: &'a Report<'_>) -> Option<&'a Diagnostic> {
+    let find = |rule, at_least| {
+        run.diagnostics.iter().find(|diagnostic| diagnostic.rule == rule && diagnostic.validity >= at_least)
+    };
+    find(Diagnostic::SILENT_NODES, Validity::Invalid).or_else(|| find(Diagnostic::HANGING_HANDLER, Validity::Unknown))
 }
 
 /// Illustrates a missed limit with the messages by type, or else with the route of the slowest value.

@@ -25,6 +25,8 @@ enum Node {
     Crashed,
     /// n1 stops answering after the load.
     Hanging,
+    /// n1 answers reads, but no `broadcast`.
+    HangingOnWrites,
     /// n1 answers its final read with an error.
     Rejecting,
 }
@@ -49,6 +51,10 @@ fn run_of(kind: Node) -> Run {
         values.push(value);
         run.add(0, at_ms, reply_ms, value);
         run.read(2, reply_ms + 1, reply_ms + 2, &values[..values.len().saturating_sub(values_in_transit)]);
+    }
+    if kind == Node::HangingOnWrites {
+        run.info(1, LOAD_MS, Call::Add(-1));
+        run.info(1, LOAD_MS + 5_000, Call::Add(-2));
     }
     if kind == Node::Flooding {
         for _ in 0..6_000 {
@@ -93,6 +99,7 @@ fn each_kind_of_node_gets_its_verdict() {
         (Node::Lossy, "not passed", "not passed", "n1 was still missing"),
         (Node::Crashed, "not passed", "not passed", "n1 exited"),
         (Node::Hanging, "not passed", "not judged", "no final read"),
+        (Node::HangingOnWrites, "not passed", "not judged", "n1 answered no `broadcast`"),
         (Node::Rejecting, "not passed", "not passed", "no final read"),
     ];
     for (kind, idle, overloaded, reason) in table {
@@ -110,8 +117,10 @@ fn each_kind_of_node_gets_its_verdict() {
 
 #[test]
 fn a_hanging_node_passes_no_limit() {
-    let sample = judged(run_of(Node::Hanging));
-    assert!(limits(&sample.run()).iter().all(|limit| limit.word() != "passed"));
+    for kind in [Node::Hanging, Node::HangingOnWrites] {
+        let sample = judged(run_of(kind));
+        assert!(limits(&sample.run()).iter().all(|limit| limit.word() != "passed"), "{kind:?}");
+    }
 }
 
 #[test]
