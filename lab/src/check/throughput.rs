@@ -59,6 +59,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         return found;
     }
 
+    let are_replies_prompt = answered.len() == main.len() && waited_ms < PROMPT_REPLY_MS * main.len() as f64;
     let why = if is_lab_late {
         "Clients rarely had to wait, so the lab itself was late, most likely because this machine is busy.".into()
     } else if waited_ms > 2.0 * answered.iter().sum::<f64>() {
@@ -91,7 +92,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         } else {
             view.explain_failure(slowest).evidence
         };
-    } else if low.only_warns() {
+    }
+    if low.only_warns() && (is_lab_late || are_replies_prompt) {
         low.maelstrom = Maelstrom::Unrelated;
     }
     found
@@ -129,6 +131,22 @@ mod tests {
             run.add(0, at * 100, at * 100 + 90, at as i64);
         }
         run.warns("throughput", &["Each client waits for a reply"]);
+    }
+
+    #[test]
+    fn a_low_rate_is_held_against_the_node_only_if_its_replies_are_slow() {
+        for (reply_ms, is_about_node) in [(4, false), (400, true)] {
+            // One client, which waits for the whole load of 10 s.
+            let mut run = run(0);
+            run.settings.rate = 1_000.0;
+            run.settings.concurrency = 1;
+            for value in 0..10_000 / reply_ms {
+                run.add(0, value * reply_ms, (value + 1) * reply_ms, value as i64);
+            }
+
+            let warning = run.diagnostic("throughput");
+            assert_eq!(warning.scope().is_some(), is_about_node, "{}", warning.symptom);
+        }
     }
 
     #[test]

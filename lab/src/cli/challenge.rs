@@ -28,7 +28,7 @@ use crate::judge::has_irreversible_failure;
 use crate::judgement::Validity;
 use crate::process::Go;
 use crate::report::text::{plural, printable, wrap};
-use crate::report::{BUILT_IN, CHALLENGES, Challenge, brief};
+use crate::report::{BUILT_IN, CHALLENGES, Challenge, Reservation, brief, passed};
 use crate::settings::{MAELSTROM_RECOVERY_US, Micros, SECOND, Settings, Topology};
 use crate::trace::Misdeed;
 
@@ -107,7 +107,8 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
 
     let notes = screen.notes.iter().flat_map(|note| wrap(&note.text, width().into()));
     let notes: String = notes.map(|line| line + "\n").collect();
-    print(&format!("\n{notes}{}\n{}Gossip Glomers {id}: passed\n", screen.files, screen.built_in))?;
+    let verdict = passed(screen.reservation.as_ref());
+    print(&format!("\n{notes}{}\n{}Gossip Glomers {id}: {verdict}\n", screen.files, screen.built_in))?;
     Ok(End::Valid)
 }
 
@@ -257,7 +258,10 @@ struct Screen {
     printed_rows: usize,
     /// The first warning of each checker and rule in the runs so far. They are printed only if all runs pass.
     notes: Vec<Note>,
-    /// The paths for the one report that is then named: that of the first run with a warning, or of the last run.
+    /// The most serious of these that is about the nodes. The last line names it.
+    reservation: Option<Reservation>,
+    /// The paths for the one report that is then named: that of the run with the reservation, or else of the first run
+    /// with a warning, or else of the last run.
     files: String,
     /// The command that repeats the challenge.
     command: String,
@@ -279,7 +283,11 @@ impl Screen {
 
         if lead.validity == Validity::Valid {
             self.print(&format!("With {schedule}: ok, {}\n", part.figures(&report)))?;
-            if self.notes.is_empty() {
+
+            let reservation = report.reservation();
+            let severity = |reservation: &Option<Reservation>| reservation.as_ref().map(Reservation::severity);
+            if self.notes.is_empty() || severity(&reservation) > severity(&self.reservation) {
+                self.reservation = reservation;
                 self.files = files;
             }
             for diagnostic in report.diagnostics.iter().filter(|diagnostic| !diagnostic.follows) {

@@ -7,7 +7,7 @@ mod verdict_tests;
 
 use super::limits::{Limit, limits};
 use super::text::{cut_at_word, printable, ratio, seconds};
-use super::{BUILT_IN, Report, Run, facts};
+use super::{BUILT_IN, Report, Run, facts, passed};
 use crate::diagnostic::Diagnostic;
 use crate::judgement::{Finding, Validity};
 use crate::settings::{Consistency, MAELSTROM_RECOVERY_US, Micros, Planned, SECOND, Settings, Workload};
@@ -200,24 +200,32 @@ impl Challenge {
             return failure.verdict(shown);
         }
 
+        match (self.shortfall(run), run.reservation()) {
+            (None, reservation) => passed(reservation.as_ref()),
+            (Some(shortfall), None) => format!("valid so far; {shortfall}"),
+            (Some(shortfall), Some(reservation)) => format!("valid so far; {shortfall}. But {}", reservation.clause()),
+        }
+    }
+
+    /// Why a run was not as hard as the challenge.
+    fn shortfall(&self, run: &Run<'_>) -> Option<String> {
         let limit = self.limit(run);
         let missing = self.missing_options(run, limit.as_ref());
         if !missing.is_empty() {
-            return format!("valid so far; the challenge requires {}", missing.join(" "));
+            return Some(format!("the challenge requires {}", missing.join(" ")));
         }
         if let Some(limit) = limit.filter(Limit::is_not_comparable) {
-            return format!("valid so far; {}", limit.details().concat());
+            return Some(limit.details().concat());
         }
 
         let split_us = longest_split_us(run);
-        if self.is_partitioned && split_us < MIN_SPLIT_US {
-            return format!(
-                "valid so far; the longest split lasted only {}. For a verdict, run rumormill-lab challenge {}",
+        (self.is_partitioned && split_us < MIN_SPLIT_US).then(|| {
+            format!(
+                "the longest split lasted only {}. For a verdict, run rumormill-lab challenge {}",
                 seconds(split_us),
                 self.id()
-            );
-        }
-        "passed".to_owned()
+            )
+        })
     }
 
     /// The options that would make a run as hard as the challenge.
@@ -335,7 +343,11 @@ mod tests {
             challenges(&Run { settings, tuning: None, program: "", command: "", history, trace, judgement })
         };
         let text = verdict(&[7, 7], Misdeed::SecondReply);
-        assert!(text.contains("3a: passed\nChecked only by the lab (protocol)") && text.contains("lab (duplicates)"));
+        assert!(
+            text.contains("3a: passed by Maelstrom's rules, but a reply listed a value more than once\n"),
+            "{text}"
+        );
+        assert!(text.contains("\nChecked only by the lab (protocol)") && text.contains("lab (duplicates)"));
         assert!(verdict(&[], Misdeed::Silent).contains("3a: not passed: 1 value was lost"));
         assert!(verdict(&[7], Misdeed::Exit).contains("3a: not passed: n0 exited"));
     }

@@ -16,9 +16,9 @@ fn class(validity: Validity) -> &'static str {
 }
 
 pub(super) fn write_verdict(out: &mut String, report: &Report<'_>, lead: &Lead<'_>) {
-    let misses_limit =
-        lead.validity == Validity::Valid && lead.subject.as_ref().is_some_and(|diagnostic| !diagnostic.only_warns());
-    let class = if misses_limit { "unsure" } else { class(lead.validity) };
+    let misses_limit = lead.subject.as_ref().is_some_and(|diagnostic| !diagnostic.only_warns());
+    let is_qualified = lead.validity == Validity::Valid && (misses_limit || report.has_qualified_pass());
+    let class = if is_qualified { "unsure" } else { class(lead.validity) };
     add(out, format_args!("<header class=\"verdict {class}\">\n<h1>{}</h1>\n", safe(&lead.verdict)));
     add(out, format_args!("<p>{}</p>\n", safe(&lead.reason)));
     if let Some(cause) = lead.subject.as_ref().and_then(|subject| subject.cause.as_ref()) {

@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use super::challenges::Failure;
 use super::text::plural;
-use super::{CHALLENGES, Challenge, Run, facts, limits};
+use super::{CHALLENGES, Challenge, Run, facts, limits, passed};
 use crate::diagnostic::{Diagnostic, Maelstrom};
 use crate::judge::diagnostics_of;
 use crate::judgement::{Finding, Validity};
@@ -36,7 +36,7 @@ impl<'a> Deref for Report<'a> {
 pub(crate) struct Lead<'a> {
     pub validity: Validity,
     pub verdict: String,
-    /// The deciding failure. A valid run may have a missed limit or a warning here.
+    /// The deciding failure. A valid run may have a missed limit, a warning or a finding of the lab alone here.
     pub subject: Option<Diagnostic>,
     /// The symptom of the subject, or else what was checked.
     pub reason: String,
@@ -66,7 +66,7 @@ impl<'a> Report<'a> {
     }
 
     /// Whether a diagnostic affects the lab's verdict.
-    fn counts(&self, diagnostic: &Diagnostic) -> bool {
+    pub(super) fn counts(&self, diagnostic: &Diagnostic) -> bool {
         !diagnostic.follows && !facts::ignored(self, diagnostic.checker)
     }
 
@@ -109,8 +109,13 @@ impl<'a> Report<'a> {
     fn decision_of_challenge(&self, challenge: &Challenge) -> Decision {
         let id = challenge.id();
         let Some(failure) = challenge.failure(self) else {
-            let verdict = format!("Gossip Glomers {id}: this run is ok");
-            return Decision { validity: Validity::Valid, verdict, subject: self.main_warning() };
+            // A challenge may have several runs, so this is not its verdict yet.
+            let (result, subject) = match self.reservation() {
+                Some(reservation) => (passed(Some(&reservation)), Some(reservation.diagnostic)),
+                None => ("is ok".to_owned(), self.main_warning()),
+            };
+            let verdict = format!("Gossip Glomers {id}: this run {result}");
+            return Decision { validity: Validity::Valid, verdict, subject };
         };
 
         // If a node has failed, that is the mistake to correct first.
@@ -144,9 +149,14 @@ impl<'a> Report<'a> {
         matching.find_map(|challenge| challenge.failure(self))
     }
 
+    /// For a valid lead, whether its verdict continues with "but".
+    pub(super) fn has_qualified_pass(&self) -> bool {
+        self.challenge.is_some() && self.reservation().is_some()
+    }
+
     fn reason(&self, validity: Validity, subject: Option<&Diagnostic>) -> String {
         match (validity, subject) {
-            (Validity::Valid, Some(subject)) => format!("But: {}", subject.symptom),
+            (Validity::Valid, Some(subject)) if !self.has_qualified_pass() => format!("But: {}", subject.symptom),
             (_, Some(subject)) => subject.symptom.clone(),
             (Validity::Valid, None) => {
                 self.challenge.map_or_else(|| self.checks(), |challenge| challenge.figures(self))

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `lead` | selects the verdict and the diagnostic that decides it |
 //! | `challenges` | the settings and the rules of the Gossip Glomers |
+//! | `reservation` | the finding that qualifies a pass |
 //! | `brief` | the terminal output of a failed challenge |
 //! | `screen`, `compare` | the terminal summary |
 //! | `facts` | sentences shared by the summary and the report |
@@ -33,6 +34,7 @@ mod nodes;
 pub(crate) mod page;
 mod parts;
 pub mod plot;
+mod reservation;
 mod screen;
 pub(crate) mod sequence;
 mod spacetime;
@@ -52,6 +54,7 @@ pub use compare::{compare, compare_page};
 pub use folder::{write_folder, write_messages};
 pub(crate) use lead::{BUILT_IN, Lead, Report};
 pub(crate) use limits::MESSAGES_PER_OP_LIMIT;
+pub(crate) use reservation::{Reservation, passed};
 pub use screen::{headline, screen};
 pub use spacetime::Window;
 
