@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::answer::{Answer, row};
+use super::cheaper::{self, Cost};
 use super::observation::{CostFields, Driver, Measurement, Observation, audit, final_probes};
 use crate::bench::Bench;
 use crate::history::{self, Call};
@@ -52,8 +53,6 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     } else {
         "so batching saves less than duplicates, acknowledgements and repairs cost"
     };
-    let remedy = " To send fewer, batch values over a longer interval or through one node; the built-in node does \
-                  both with its option --profile low-traffic.";
 
     Ok(Answer {
         table: vec![
@@ -64,12 +63,7 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             row(&["operations, including reads", &count(run.judgement.invocations), NONE]),
             row(&["messages per operation", &per_op, NONE]),
         ],
-        verdict: format!(
-            "{}: {per_op} messages per operation, against a limit of {MESSAGES_PER_OP_LIMIT}. Every value reached \
-             every node.{}",
-            if passed { "Yes" } else { "No" },
-            if passed { "" } else { remedy }
-        ),
+        verdict: verdict(&run, if passed { "Yes" } else { "No" }),
         reason: format!(
             "Sending a value alone to every other node takes at least {}. These nodes sent {} per broadcast, \
              {batching}. Partitions dropped {} of the messages, and later ones filled the gaps.",
@@ -84,6 +78,25 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         runs: vec![("partitioned".to_owned(), run)],
     }
     .checked())
+}
+
+/// The answer's last paragraph. If either way of counting exceeds the limit, it has both figures and a remedy.
+fn verdict(run: &Observation, word: &str) -> String {
+    let cost = Cost::of(&run.judgement);
+    let answer =
+        format!("{word}: {} messages per operation, against a limit of {MESSAGES_PER_OP_LIMIT}", ratio(cost.per_op));
+    // A run with a mistake gets another verdict, so it needs no simulations.
+    if !cost.exceeds_limit() || run.mistake().is_some() {
+        return format!("{answer}. Every value reached every node.");
+    }
+
+    let link = if cost.per_op < MESSAGES_PER_OP_LIMIT { "but" } else { "and" };
+    let advice = cheaper::advise(&run.settings).map(|advice| format!(" {advice}")).unwrap_or_default();
+    format!(
+        "{answer}, {link} {} per broadcast, as gossip_stats counts. Every value reached every node. To send fewer, \
+         batch values over a longer interval or through one node.{advice}",
+        ratio(cost.per_broadcast)
+    )
 }
 
 fn audit_gossip_stats(run: &Observation) -> String {

@@ -3,6 +3,7 @@
 
 mod answer;
 pub(crate) mod broadcast;
+mod cheaper;
 pub(crate) mod counter;
 pub(crate) mod fanout;
 pub(crate) mod kv;

@@ -1,9 +1,11 @@
 //! Compares the nodes' figures with the lab's in virtual time, within the tolerances of `docs/guides/experiments.md`.
 
+use clap::Parser as _;
+use rumormill::options::Options;
 use rumormill_core::Config;
 
 use super::observation::audit;
-use super::{broadcast, counter, fanout, kv};
+use super::{Answer, broadcast, counter, fanout, kv};
 use crate::bench::Bench;
 use crate::history::History;
 use crate::settings::{FaultKind, SECOND, Settings, Workload};
@@ -40,12 +42,62 @@ fn broadcast_is_judged_against_the_limit_and_nodes_count_exactly() {
     for (fanout, verdict) in [(1, "Yes"), (8, "No")] {
         let answer = broadcast::run(&settings, &simulated(Config { fanout, ..Config::default() })).unwrap();
         assert!(answer.verdict.starts_with(verdict) && answer.passed == (verdict == "Yes"), "{}", answer.verdict);
-        assert_eq!(answer.verdict.contains("--profile"), !answer.passed, "only a No should suggest --profile");
+        assert!(answer.passed || answer.verdict.contains("meets the limit with `--"), "{}", answer.verdict);
         assert!(answer.audits[0].ends_with(
             "stats is right in broadcasts_received, gossip_messages_sent, messages_per_op, unique_messages."
         ));
         assert!(answer.table[1..4].iter().all(|row| row[1] == row[2]), "{:?}", answer.table);
     }
+}
+
+/// The answer of `experiment broadcast`, with its delay and duration, for simulated nodes.
+fn broadcast_answer(nodes: usize, rate: f64, config: Config) -> Answer {
+    let settings = Settings {
+        nodes,
+        concurrency: nodes,
+        rate,
+        latency_us: SECOND / 10,
+        time_limit_us: 20 * SECOND,
+        recovery_us: 10 * SECOND,
+        ignore: vec!["silence".to_owned()],
+        falls_silent: false,
+        ..settings(Workload::Broadcast, 0)
+    };
+    broadcast::run(&settings, &simulated(config)).unwrap()
+}
+
+#[test]
+fn an_answer_under_both_limits_has_one_figure() {
+    let verdict = broadcast_answer(5, 10.0, Config::default()).verdict;
+
+    assert!(verdict.starts_with("Yes: "), "{verdict}");
+    assert!(verdict.ends_with(" per operation, against a limit of 30. Every value reached every node."), "{verdict}");
+}
+
+#[test]
+fn an_answer_over_30_per_broadcast_has_both_figures_and_a_setting_that_meets_the_limit() {
+    for (nodes, rate) in [(30, 2.0), (25, 5.0)] {
+        let answer = broadcast_answer(nodes, rate, Config::default());
+        let per_broadcast = &answer.table.iter().find(|row| row[0] == "messages per broadcast").unwrap()[1];
+        assert!(
+            answer.passed && answer.verdict.contains(&format!("but {per_broadcast} per broadcast")),
+            "{}",
+            answer.verdict
+        );
+
+        let options = answer.verdict.split('`').nth(1).unwrap();
+        let node = Options::parse_from(std::iter::once("rumormill").chain(options.split(' ')));
+        let followed = broadcast_answer(nodes, rate, node.config()).verdict;
+        assert!(followed.ends_with("against a limit of 30. Every value reached every node."), "{options}: {followed}");
+    }
+}
+
+#[test]
+fn an_answer_promises_no_setting_if_none_meets_the_limit() {
+    // One value alone needs 49 messages, and at this rate few values share one.
+    let verdict = broadcast_answer(50, 1.0, Config::default()).verdict;
+
+    assert!(verdict.contains("no setting that the lab simulates") && !verdict.contains("meets"), "{verdict}");
 }
 
 #[test]
