@@ -77,6 +77,7 @@ mod tests {
     use crate::judgement::Validity;
     use crate::settings::Workload;
 
+    /// A run in which one of two operations succeeds.
     fn half(wanted: Option<f64>) -> Run {
         let mut run = Run::new(Workload::Broadcast, 1);
         run.settings.availability = wanted;
@@ -96,6 +97,7 @@ mod tests {
         for at in 0..6 {
             run.fail(0, 300 + at, Call::Add(9));
         }
+
         run.warns("availability", &["rejected 6 of 8 operations, with error 11"]);
     }
 

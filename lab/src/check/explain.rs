@@ -248,9 +248,13 @@ mod tests {
             let mut run = Run::new(Workload::Broadcast, 2);
             let op = run.info(0, 100, Call::Add(7));
             let dropped = run.send(101, (0, 1), body, End::Cut);
-            let Explanation { evidence, cause } =
-                View::new(&run.settings, &run.history, &run.trace).explain_failure(&run.history.ops[op]);
-            assert_eq!((evidence.events[1].0, cause.is_some()), (Event::Logged(dropped), is_blamed), "{body}");
+
+            let view = View::new(&run.settings, &run.history, &run.trace);
+            let Explanation { evidence, cause } = view.explain_failure(&run.history.ops[op]);
+
+            // The first event is the client's request.
+            assert_eq!(evidence.events[1].0, Event::Logged(dropped), "{body}");
+            assert_eq!(cause.is_some(), is_blamed, "{body}");
         }
     }
 }

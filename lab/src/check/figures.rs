@@ -134,12 +134,14 @@ mod tests {
     use super::{max_per_second, quantiles};
     use crate::check::testing::Run;
     use crate::history::{Answer, Call};
+    use crate::judgement::Quantiles;
     use crate::settings::Workload;
 
     #[test]
     fn quantiles_match_maelstrom() {
         let all = quantiles((1..=100).rev().map(f64::from).collect());
-        assert_eq!((all.count, all.min, all.median, all.p95, all.p99, all.max), (100, 1.0, 51.0, 96.0, 100.0, 100.0));
+        assert_eq!(all, Quantiles { count: 100, min: 1.0, median: 51.0, p95: 96.0, p99: 100.0, max: 100.0 });
+
         assert_eq!(quantiles(vec![3.0]).median, 3.0);
         assert_eq!(quantiles(vec![1.0, 2.0]).median, 2.0);
         assert_eq!(quantiles(Vec::new()).count, 0);
@@ -152,9 +154,13 @@ mod tests {
         run.info(0, 200, Call::Add(8));
         run.fail(0, 300, Call::Add(9));
         run.end(&[7]);
+        // This read is so late that it belongs to the lab's inspection.
         run.read(0, 20_600, 20_601, &[7]);
+
         let judgement = run.judge();
-        let rows: Vec<_> = judgement.operations.iter().map(|o| (o.kind.as_str(), o.ok, o.fail, o.info)).collect();
+
+        let rows: Vec<_> =
+            judgement.operations.iter().map(|row| (row.kind.as_str(), row.ok, row.fail, row.info)).collect();
         assert_eq!(rows, [("broadcast", 1, 1, 1), ("read", 2, 0, 0)]);
         assert_eq!(judgement.operations[0].latency.median, 30.0);
         assert_eq!(judgement.invocations, 5);
@@ -169,9 +175,14 @@ mod tests {
             run.message(at, 1);
         }
         run.message(3000, 0);
+
         let judgement = run.judge();
-        assert_eq!((judgement.messages_per_op, judgement.bytes_per_op), (1.5, 150.0));
+
+        // Six messages of 100 bytes serve one add and three final reads.
+        assert_eq!(judgement.messages_per_op, 6.0 / 4.0);
+        assert_eq!(judgement.bytes_per_op, 600.0 / 4.0);
         assert_eq!(judgement.busiest_node_share, 5.0 / 6.0);
+        // The message at 1,100 ms is a full second after the first.
         assert_eq!(judgement.worst_second, 3);
     }
 
@@ -186,8 +197,10 @@ mod tests {
     fn convergence_is_timed_from_the_heal_if_all_agree() {
         let mut run = Run::new(Workload::Kv, 1);
         run.ok(0, 100, 101, Call::Write { key: 0, value: 0 }, Answer::Stamp(1));
-        run.trace.converged_us = Some(10_500_000);
+
+        run.trace.converged_us = Some(run.trace.healed_us + 500_000);
         assert_eq!(run.judge().converged_ms, Some(500.0));
+
         run.trace.diverged.push("n1: one value less".to_owned());
         assert_eq!(run.judge().converged_ms, None);
     }

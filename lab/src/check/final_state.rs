@@ -131,6 +131,7 @@ mod tests {
         run.add(0, 100, 101, 7);
         run.end(&[7]);
         run.trace.diverged.push("n1: a dot of n0 less".to_owned());
+
         run.finds("final-state", Validity::Invalid, &["n1: a dot of n0 less"]);
     }
 
@@ -140,7 +141,9 @@ mod tests {
         run.add(0, 100, 101, 7);
         run.read(0, 20_000, 20_001, &[7]);
         run.info(1, 20_000, Call::Read);
+
         run.finds("final-state", Validity::Invalid, &["1 node answered no final read", "n1"]);
+
         run.fault(5000, FaultChange::Kill { node: 1 });
         run.is_silent("final-state");
     }

@@ -49,8 +49,10 @@ mod tests {
     #[test]
     fn late_lab_produces_a_warning() {
         let mut run = Run::new(Workload::Broadcast, 1);
+        // This delay is just below the 250 ms from which the checker warns.
         run.trace.lateness = Lateness { worst_us: 249_000, at_us: 5_000_000, sum_us: 300_000 };
         run.is_silent("machine");
+
         run.trace.lateness.worst_us = 1_300_000;
         run.warns("machine", &["up to 1300 ms late", "0.3 s in total"]);
         assert_eq!(run.diagnostic("machine").scope(), None, "the warning is not about the node");

@@ -172,6 +172,7 @@ mod tests {
         {
             run.fault(at, FaultChange::Member { node, step });
         }
+
         let listed: BTreeSet<usize> = listed.iter().copied().collect();
         run.trace.views = Views {
             is_judged: true,
@@ -179,6 +180,12 @@ mod tests {
             listed: [(1, [1, 2, 3].into()), (2, listed)].into(),
             ..Views::default()
         };
+        run
+    }
+
+    /// Delays the final reads until the nodes have had enough time to agree.
+    fn with_long_recovery(mut run: Run) -> Run {
+        run.trace.final_us = 40_000_000;
         run
     }
 
@@ -190,8 +197,7 @@ mod tests {
         for node in 1..4 {
             run.read(node, 20_000, 20_001, shown);
         }
-        run.trace.final_us = 40_000_000;
-        run
+        with_long_recovery(run)
     }
 
     #[test]
@@ -204,19 +210,16 @@ mod tests {
     #[test]
     fn all_members_must_list_the_same_members() {
         run(&[1, 2, 3]).is_silent("members");
-        let quiet = |mut run: Run| {
-            run.trace.final_us = 40_000_000;
-            run
-        };
-        quiet(run(&[1, 2])).finds("members", Validity::Invalid, &["n2 lists all but n3"]);
-        quiet(run(&[0, 1, 2, 3])).finds("members", Validity::Invalid, &["n2 lists n0 (not a member)"]);
+
+        with_long_recovery(run(&[1, 2])).finds("members", Validity::Invalid, &["n2 lists all but n3"]);
+        with_long_recovery(run(&[0, 1, 2, 3])).finds("members", Validity::Invalid, &["n2 lists n0 (not a member)"]);
     }
 
     #[test]
     fn split_cluster_is_reported_by_group() {
-        let mut run = run(&[1, 2, 3]);
-        run.trace.final_us = 40_000_000;
+        let mut run = with_long_recovery(run(&[1, 2, 3]));
         run.trace.views.parts = vec![[1].into(), [2, 3].into()];
+
         run.finds("members", Validity::Invalid, &["into 2 groups that no longer know each other: (n1), (n2, n3)"]);
         assert_eq!(run.judge().members.unwrap().parts, 2);
     }
@@ -227,8 +230,10 @@ mod tests {
         let mut run = run(&[1, 2, 3]);
         run.trace.views.parts = vec![[1].into(), [2, 3].into()];
         assert!(!is_limit(&run), "nothing was lost");
+
         run.fault(4000, FaultChange::Kill { node: 1 });
         run.fault(5000, FaultChange::Restart { node: 1 });
+        // n1 sends to n2 once before the kill, and once after the restart.
         for (at, sent_ms) in [3500, 6000].into_iter().enumerate() {
             assert!(is_limit(&run), "the last process of n1 has not met n2");
             run.message(sent_ms, 1);
@@ -246,8 +251,8 @@ mod tests {
         let mut returned = run(&[1, 2, 3]);
         returned.trace.views.returned.push((5_000_000, 1, 0));
         returned.finds("members", Validity::Invalid, &["n1 listed n0 at 5.00 s"]);
-        let mut stays = run(&[1, 2, 3]);
-        stays.trace.final_us = 40_000_000;
+
+        let mut stays = with_long_recovery(run(&[1, 2, 3]));
         stays.trace.views.unfinished.push(2);
         stays.finds("members", Validity::Invalid, &["had not finished joining, leaving or being removed: n2"]);
     }
@@ -256,6 +261,7 @@ mod tests {
     fn writes_of_a_departed_node_reach_every_member() {
         leaves_behind(&[7]).is_silent("convergence");
         leaves_behind(&[7]).is_silent("set-full");
+
         leaves_behind(&[]).finds("convergence", Validity::Invalid, &["acknowledged value (7)"]);
         leaves_behind(&[]).finds("set-full", Validity::Invalid, &["1 value was lost: 7"]);
     }

@@ -183,8 +183,9 @@ mod tests {
         for what in ALL {
             let mut run = Run::new(Workload::Broadcast, 3);
             run.complain(2310, 1, what, "the detail");
-            let (violation, consequence) = (violation(what), consequence(what));
-            run.finds("protocol", Validity::Invalid, &["n1", "2.31 s", "the detail", violation, consequence]);
+
+            let parts = ["n1", "2.31 s", "the detail", violation(what), consequence(what)];
+            run.finds("protocol", Validity::Invalid, &parts);
         }
     }
 
@@ -192,6 +193,7 @@ mod tests {
     fn early_gossip_is_a_warning_that_hides_no_other_finding() {
         let mut run = Run::new(Workload::Broadcast, 3);
         run.complain(0, 1, Misdeed::TooEarly, "the line");
+
         run.finds("protocol", Validity::Valid, &["n1", "the line", "That is valid"]);
         assert_eq!(run.judge().validity, Validity::Unknown, "a run without acknowledgements should be Unknown");
     }
@@ -202,6 +204,7 @@ mod tests {
         run.complain(100, 1, Misdeed::MalformedLine, "\"hello\": no JSON");
         run.complain(200, 2, Misdeed::MalformedLine, "x");
         run.complain(300, 0, Misdeed::MalformedLine, "x");
+
         run.finds("protocol", Validity::Invalid, &["n1", "\"hello\": no JSON", "2 more of this kind, by n0, n2"]);
     }
 
@@ -218,6 +221,7 @@ mod tests {
         let mut run = Run::new(Workload::Broadcast, 2);
         run.complain(10_000, 0, Misdeed::NoInit, "nothing came: flush");
         run.complain(10_000, 1, Misdeed::NoInit, "nothing came");
+
         run.finds("protocol", Validity::Unknown, &["No node came up", "flush"]);
         assert_eq!(run.judge().validity, Validity::Unknown);
     }
@@ -227,6 +231,7 @@ mod tests {
         let mut run = Run::new(Workload::Broadcast, 2);
         run.complain(100, 0, Misdeed::LateReply, "x");
         run.trace.complaints_total = 500;
+
         assert!(run.findings("protocol").iter().any(|finding| finding.message.contains("first 1 of 500")));
     }
 }

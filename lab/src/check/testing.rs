@@ -44,7 +44,9 @@ impl Run {
             _ => Phase::Inspection,
         };
         let index = self.history.ops.len();
-        let (invoked_us, completed_us) = (from * 1000, until * 1000);
+        let invoked_us = from * 1000;
+        let completed_us = until * 1000;
+
         self.history.ops.push(Op { index, client: node, node, phase, call, invoked_us, completed_us, outcome });
         index
     }
@@ -58,7 +60,7 @@ impl Run {
         self.op(node, from, from + 1, call, Outcome::Fail { code: 11, text: "full".to_owned() })
     }
 
-    /// An operation of unknown outcome.
+    /// An operation of unknown outcome, which times out after 5 s.
     pub(crate) fn info(&mut self, node: usize, from: Micros, call: Call) -> usize {
         self.op(node, from, from + 5000, call, Outcome::Info { why: "no reply".to_owned() })
     }
@@ -104,8 +106,9 @@ impl Run {
         self.fault(at, FaultChange::Kill { node });
         self.fault(at + 1000, FaultChange::Restart { node });
         self.message(at + 1000, node as u32);
-        let (unsent, undelivered) = (unsent.to_vec(), undelivered.to_vec());
-        self.trace.deaths.push(Death { at_us: at * 1000, node, unsent, undelivered });
+
+        let death = Death { at_us: at * 1000, node, unsent: unsent.to_vec(), undelivered: undelivered.to_vec() };
+        self.trace.deaths.push(death);
     }
 
     pub(crate) fn complain(&mut self, at: Micros, node: usize, what: Misdeed, detail: &str) {
@@ -122,23 +125,30 @@ impl Run {
 
     /// A logged message between servers, which carries the value under its key `message`. Returns its index in the log.
     pub(crate) fn send(&mut self, at: Micros, (from, to): (usize, usize), body: &str, end: End) -> usize {
-        let (sent_us, message) = (at * 1000, self.trace.messages.len());
-        let (from_party, to_party) = (Party::Server(from), Party::Server(to));
+        let sent_us = at * 1000;
+        let message = self.trace.messages.len();
+        self.trace.messages.push(PeerMessage { sent_us, from: from as u32, to: to as u32, bytes: 100 });
+        self.trace.net.peer_sent += 1;
+
         let entry = Logged {
             sent_us,
-            from: from_party,
-            to: to_party,
+            from: Party::Server(from),
+            to: Party::Server(to),
             message: Some(message),
             op: None,
             body: body.as_bytes().into(),
         };
-        self.trace.messages.push(PeerMessage { sent_us, from: from as u32, to: to as u32, bytes: 100 });
-        self.trace.net.peer_sent += 1;
-        let value = body.contains("message").then(|| entry.json()["message"].as_i64()).flatten();
+        // A flood has thousands of messages, so only those with a value are parsed.
+        let value = if body.contains("message") { entry.json()["message"].as_i64() } else { None };
         self.trace.journeys.record_send(value.into_iter().collect());
         self.trace.journeys.record_end(message, end, 0);
-        let logged = self.trace.journeys.log.push(entry).unwrap();
-        self.trace.journeys.log.events.extend((end == End::Arrived).then_some((logged, sent_us)));
+
+        let log = &mut self.trace.journeys.log;
+        let logged = log.push(entry).unwrap();
+        if end == End::Arrived {
+            // An entry's second event is its arrival.
+            log.events.push((logged, sent_us));
+        }
         logged
     }
 
@@ -192,6 +202,7 @@ impl Run {
     }
 }
 
+/// The outcome for a random number. Most are acknowledgements.
 fn outcome(kind: u8, answer: Answer) -> Outcome {
     match kind {
         0 => Outcome::Info { why: String::new() },
@@ -212,9 +223,11 @@ prop_compose! {
         for (index, (add, length, kind, shown, inspect, node)) in ops.into_iter().enumerate() {
             let call = if add { Call::Add(next * stride) } else { Call::Read };
             next += i64::from(add);
+
             // A read returns some elements that were added, some that will be, and some that never are.
             let values = (0..75).filter(|i| shown >> i & 1 == 1 && *i < next + 3).map(|i| i * stride).collect();
             let answer = if add { Answer::Done } else { Answer::Elements(Vec::into(values)) };
+
             // Invocations are at whole milliseconds. Completions are in between, and no two at the same time.
             let invoked_us = index as u64 * 1000;
             history.ops.push(Op {

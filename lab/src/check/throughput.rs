@@ -108,8 +108,11 @@ mod tests {
     /// A run with `count` operations in ten seconds, at a requested rate of 20 per second.
     fn run(count: u64) -> Run {
         let mut run = Run::new(Workload::Broadcast, 1);
-        (run.settings.rate, run.settings.throughput) = (20.0, None);
-        (run.trace.main_from_us, run.trace.main_until_us) = (0, 10 * SECOND);
+        run.settings.rate = 20.0;
+        run.settings.throughput = None;
+        run.trace.main_from_us = 0;
+        run.trace.main_until_us = 10 * SECOND;
+
         for at in 0..count {
             run.add(0, at * 10, at * 10 + 5, at as i64);
         }
@@ -118,6 +121,7 @@ mod tests {
 
     #[test]
     fn slow_node_only_warns() {
+        // The warning begins below 80 %, which is 160 operations.
         run(150).warns("throughput", &["150 of about 200 operations"]);
         run(170).is_silent("throughput");
     }
@@ -125,6 +129,8 @@ mod tests {
     #[test]
     fn slow_replies_are_distinguished_from_a_busy_machine() {
         run(150).warns("throughput", &["the lab itself was late"]);
+
+        // The only client waits for 90 % of the time.
         let mut run = run(0);
         run.settings.concurrency = 1;
         for at in 0..100 {
@@ -152,8 +158,10 @@ mod tests {
     #[test]
     fn below_the_target_is_invalid() {
         let mut run = run(150);
+
         run.settings.throughput = Some(0.9);
         run.finds("throughput", Validity::Invalid, &["150 of about 200 operations"]);
+
         run.settings.throughput = Some(0.7);
         run.is_silent("throughput");
     }
