@@ -261,11 +261,12 @@ impl Challenge {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing;
+    use super::super::testing::{self, Sample};
     use super::*;
     use crate::settings::{FaultKind, Scheduled};
     use crate::trace::Misdeed;
 
+    /// A partition that lasts from this second until the load ends, after 20 s.
     fn split_at(second: Micros) -> Vec<Scheduled> {
         vec![Scheduled { at_us: second * SECOND, what: Planned::Isolate(vec![0]) }]
     }
@@ -277,10 +278,13 @@ mod tests {
         sample.settings.latency_us = 0;
         sample.settings.rate = 10.0;
         assert_eq!(challenges(&sample.run()), "Gossip Glomers 3b: passed\n");
+
         sample.settings.time_limit_us = 3 * SECOND;
         assert!(challenges(&sample.run()).contains("3b: valid so far; the challenge requires --time-limit 20"));
+
         sample.judgement.validity = Validity::Invalid;
         assert!(challenges(&sample.run()).contains("3b: not passed"));
+
         sample.settings.nodes = 4;
         assert_eq!(challenges(&sample.run()), "");
     }
@@ -294,13 +298,21 @@ mod tests {
         ] {
             let mut sample = testing::quiet_run();
             let settings = &mut sample.settings;
-            (settings.workload, settings.consistency) = (Workload::TxnRwRegister, consistency);
-            (settings.nodes, settings.concurrency, settings.latency_us, settings.rate) = (nodes, nodes, 0, 1000.0);
+            settings.workload = Workload::TxnRwRegister;
+            settings.consistency = consistency;
+            settings.nodes = nodes;
+            settings.concurrency = nodes;
+            settings.latency_us = 0;
+            settings.rate = 1000.0;
+            // A single node has no partitions.
             settings.faults.kinds = vec![FaultKind::Partition; nodes - 1];
             sample.trace.schedule = split_at(0);
+
             let missing = "valid so far; the challenge requires --concurrency 2n --availability total";
             assert_eq!(challenges(&sample.run()), format!("Gossip Glomers {name}: {missing}\n"));
-            (sample.settings.concurrency, sample.settings.availability) = (2 * nodes, Some(1.0));
+
+            sample.settings.concurrency = 2 * nodes;
+            sample.settings.availability = Some(1.0);
             assert_eq!(challenges(&sample.run()), format!("Gossip Glomers {name}: passed\n"));
         }
     }
@@ -310,11 +322,14 @@ mod tests {
         let mut sample = testing::quiet_run();
         sample.settings.faults.kinds = vec![FaultKind::Partition];
         sample.judgement.messages_per_op = 35.0;
+
         sample.trace.schedule = split_at(11);
         assert!(challenges(&sample.run()).contains("valid so far; the longest split lasted only 9 s"));
+
         sample.trace.schedule = split_at(10);
         let passed = "Gossip Glomers 3d with partitions: passed\nGossip Glomers 3e with partitions: passed\n";
         assert_eq!(challenges(&sample.run()), passed);
+
         sample.judgement.validity = Validity::Invalid;
         assert!(challenges(&sample.run()).contains("3d with partitions: not passed"));
     }
@@ -323,6 +338,7 @@ mod tests {
     fn missed_limits_are_named() {
         let mut sample = testing::quiet_run();
         assert_eq!(challenges(&sample.run()), "Gossip Glomers 3d: passed\nGossip Glomers 3e: passed\n");
+
         sample.judgement.messages_per_op = 25.0;
         let text = challenges(&sample.run());
         assert!(text.contains("3d: passed") && text.contains("3e: not passed: 25.0 ≥ 20 msgs/op ✗"), "{text}");
@@ -332,22 +348,28 @@ mod tests {
     fn only_maelstroms_rules_decide_even_if_they_are_ignored() {
         let verdict = |last_read: &[i64], violation| {
             let mut run = crate::check::testing::Run::new(Workload::Broadcast, 1);
-            (run.settings.rate, run.settings.time_limit_us) = (10.0, 20 * SECOND);
+            run.settings.rate = 10.0;
+            run.settings.time_limit_us = 20 * SECOND;
             run.settings.ignore = vec!["set-full".to_owned(), "convergence".to_owned()];
+            // The load is so short that one operation does not count as a low rate.
             run.trace.main_until_us = SECOND / 5;
+
             run.add(0, 100, 101, 7);
             run.end(last_read);
             run.complain(200, 0, violation, "a line");
-            let (settings, history, trace, judgement) = (&run.settings, &run.history, &run.trace, &run.judge());
-            assert_eq!(judgement.validity, Validity::Invalid);
-            challenges(&Run { settings, tuning: None, program: "", command: "", history, trace, judgement })
+
+            let sample = Sample::judged(run);
+            assert_eq!(sample.judgement.validity, Validity::Invalid);
+            challenges(&Run { tuning: None, ..sample.run() })
         };
+
         let text = verdict(&[7, 7], Misdeed::SecondReply);
         assert!(
             text.contains("3a: passed by Maelstrom's rules, but a reply listed a value more than once\n"),
             "{text}"
         );
         assert!(text.contains("\nChecked only by the lab (protocol)") && text.contains("lab (duplicates)"));
+
         assert!(verdict(&[], Misdeed::Silent).contains("3a: not passed: 1 value was lost"));
         assert!(verdict(&[7], Misdeed::Exit).contains("3a: not passed: n0 exited"));
     }

@@ -414,8 +414,10 @@ mod tests {
     #[test]
     fn message_limit_applies_to_every_broadcast_run() {
         let mut sample = testing::quiet_run();
-        (sample.settings.rate, sample.settings.faults.kinds) = (1.0, vec![FaultKind::Partition]);
+        sample.settings.rate = 1.0;
+        sample.settings.faults.kinds = vec![FaultKind::Partition];
         assert_eq!(named(&limits(&sample.run()), "message limit").verdict, Verdict::Passed);
+
         sample.judgement.messages_per_op = 49.9;
         assert_eq!(named(&limits(&sample.run()), "message limit").details(), ["49.9 ≥ 30 msgs/op ✗"]);
     }

@@ -179,9 +179,11 @@ mod tests {
     use crate::report::testing;
     use crate::settings::Workload;
 
+    /// The final state of each of five nodes, from final reads: a node, its request, and its reply if there was one.
     fn ended(workload: Workload, asked: &[(usize, Call, Option<Answer>)]) -> Vec<FinalState> {
         let mut sample = testing::empty_run();
         sample.settings.workload = workload;
+
         let op = |(index, (node, call, answer)): (usize, &(usize, Call, Option<Answer>))| Op {
             index,
             client: 0,
@@ -195,6 +197,7 @@ mod tests {
                 None => Outcome::Info { why: "no reply".to_owned() },
             },
         };
+
         sample.history = History { ops: asked.iter().enumerate().map(op).collect() };
         nodes(&sample.run(), &[]).into_iter().map(|node| node.end).collect()
     }
@@ -204,6 +207,7 @@ mod tests {
         let read = |node, values: &[i64]| (node, Call::Read, Some(Answer::Elements(values.to_vec().into())));
         let ended =
             ended(Workload::Broadcast, &[read(0, &[1]), read(0, &[1, 2]), read(1, &[2]), (2, Call::Read, None)]);
+
         let expected = [
             FinalState::All,
             FinalState::Missing(vec!["1".to_owned()]),
@@ -221,6 +225,7 @@ mod tests {
             ended(Workload::PnCounter, &[total(0, 5), total(1, 4), total(2, 5)])[..3],
             [FinalState::All, FinalState::Total(4), FinalState::All]
         );
+
         let key = |node, stamp| (node, Call::KvRead(7), Some(Answer::Value(1, stamp)));
         let ended = ended(Workload::Kv, &[key(0, 9), key(1, 9), (2, Call::KvRead(7), Some(Answer::Missing))]);
         assert_eq!(ended[..3], [FinalState::All, FinalState::All, FinalState::Others(vec!["k7".to_owned()])]);

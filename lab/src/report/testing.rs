@@ -6,7 +6,7 @@ use crate::judgement::{Finding, Judgement, OpCount, SetFigures, Slow, Validity};
 use crate::settings::{FaultKind, Micros, SECOND, Settings, Workload};
 use crate::trace::{Complaint, End, FaultChange, FaultEvent, Misdeed, NEVER, NetCounts, PeerMessage, Trace};
 
-use super::Run;
+use super::{CHALLENGES, Challenge, Run};
 
 /// A run that owns its parts.
 #[derive(Clone, Debug)]
@@ -29,6 +29,12 @@ impl Sample {
             trace: &self.trace,
             judgement: &self.judgement,
         }
+    }
+
+    /// Judges a run that a test has built by hand.
+    pub(super) fn judged(run: crate::check::testing::Run) -> Self {
+        let judgement = run.judge();
+        Self { settings: run.settings, history: run.history, trace: run.trace, judgement }
     }
 }
 
@@ -66,6 +72,7 @@ struct Plan {
 const LOAD_US: Micros = 20 * SECOND;
 const END_US: Micros = 31 * SECOND;
 
+/// A run that passes challenges 3d and 3e.
 pub(super) fn quiet_run() -> Sample {
     generate(&Plan {
         workload: Workload::Broadcast,
@@ -112,6 +119,11 @@ pub(super) fn long_run(operations: u64) -> Sample {
     generate(&Plan { workload: Workload::Broadcast, nodes: 25, operations, messages: 200_000, faulty: true, seed: 12 })
 }
 
+/// The first part of a challenge, which for 3d and 3e is the one with limits.
+pub(super) fn challenge(id: &str) -> &'static Challenge {
+    CHALLENGES.iter().find(|part| part.id() == id).expect("the challenge should exist")
+}
+
 pub(super) fn empty_run() -> Sample {
     Sample {
         settings: Settings::default(),
@@ -126,6 +138,7 @@ pub(super) fn invalid_run() -> Sample {
     let mut sample = faulty_run();
     let judgement = &mut sample.judgement;
     judgement.validity = Validity::Invalid;
+
     let checkers = ["set-full", "equal-reads", "protocol", "duplicates", "invented", "availability"];
     judgement.findings = (0..30)
         .map(|i| Finding {
@@ -143,6 +156,7 @@ pub(super) fn invalid_run() -> Sample {
     if let Some(set) = &mut judgement.set {
         set.lost = vec![17, 23, 31];
     }
+
     for i in 0..120usize {
         sample.trace.complaints.push(Complaint {
             at_us: 1_000_000 + 50_000 * i as u64,
@@ -152,6 +166,7 @@ pub(super) fn invalid_run() -> Sample {
         });
     }
     sample.trace.complaints_total = 1234;
+
     sample.trace.diverged = vec!["n3 lacks 17 & <23>".to_owned()];
     sample
 }
@@ -175,10 +190,12 @@ fn generate(plan: &Plan) -> Sample {
         end_us: END_US,
         ..Trace::default()
     };
+
     if plan.faulty {
         settings.faults.kinds = vec![FaultKind::Partition, FaultKind::Kill, FaultKind::Pause, FaultKind::Loss];
         trace.faults = faults();
     }
+
     let history = operations(plan, &mut rng, &mut trace);
     messages(plan, &mut rng, &mut trace);
     let judgement = figures(plan, &history, &trace);
@@ -227,6 +244,7 @@ fn operations(plan: &Plan, rng: &mut Rng, trace: &mut Trace) -> History {
             Workload::PnCounter => Call::Increment(rng.below(10) as i64 - 5),
             _ => Call::Add(index as i64 / 2),
         };
+
         let (outcome, took) = match rng.below(400) {
             0..=3 if plan.faulty => (Outcome::Info { why: "timeout".to_owned() }, 5 * SECOND),
             4..=6 if plan.faulty => (Outcome::Fail { code: 11, text: "temporarily unavailable".to_owned() }, 900),
@@ -235,6 +253,7 @@ fn operations(plan: &Plan, rng: &mut Rng, trace: &mut Trace) -> History {
                 (Outcome::Ok { answer }, 300 + rng.below(1500) + if rng.below(5) == 0 { rng.below(95_000) } else { 0 })
             }
         };
+
         let done = invoked_us + took;
         match (&call, &outcome) {
             (Call::Add(value), Outcome::Ok { .. }) => {
@@ -248,13 +267,17 @@ fn operations(plan: &Plan, rng: &mut Rng, trace: &mut Trace) -> History {
             }
             _ => {}
         }
+
         ops.push(Op { index, client: node, node, phase: Phase::Main, call, invoked_us, completed_us: done, outcome });
     }
+
+    // Three values never reach the last node.
     if plan.faulty && plan.nodes > 5 {
         for missing in trace.arrivals.values_mut().take(3) {
             missing[plan.nodes - 1] = NEVER;
         }
     }
+
     changes.sort_unstable();
     for (at, node, delta) in changes {
         totals[node] += delta;
@@ -265,6 +288,7 @@ fn operations(plan: &Plan, rng: &mut Rng, trace: &mut Trace) -> History {
 
 fn messages(plan: &Plan, rng: &mut Rng, trace: &mut Trace) {
     for i in 0..plan.messages {
+        // One message in 20 follows the load, and n0 sends about half of all.
         let late = i % 20 == 0;
         let sent_us = if late { LOAD_US + rng.below(3 * SECOND) } else { i * LOAD_US / plan.messages };
         let from = if rng.below(2) == 0 { 0 } else { rng.below(plan.nodes as u64) as u32 };
@@ -272,12 +296,15 @@ fn messages(plan: &Plan, rng: &mut Rng, trace: &mut Trace) {
         trace.messages.push(PeerMessage { sent_us, from, to, bytes: 150 + rng.below(900) as u32 });
     }
     trace.messages.sort_by_key(|message| message.sent_us);
+
     for i in 0..trace.messages.len() {
         trace.journeys.record_send(vec![i as i64 % 90, i as i64 % 90 + 1, 1_000]);
+        // A message without an outcome counts as dropped by a partition.
         if i % 12 != 5 {
             trace.journeys.record_end(i, End::Arrived, SECOND / 10);
         }
     }
+
     trace.net = NetCounts {
         peer_sent: plan.messages,
         peer_delivered: plan.messages * 9 / 10,
@@ -288,6 +315,7 @@ fn messages(plan: &Plan, rng: &mut Rng, trace: &mut Trace) {
     };
 }
 
+/// Plausible statistics. The checkers would reject the history, whose reads are empty.
 fn figures(plan: &Plan, history: &History, trace: &Trace) -> Judgement {
     let mut judgement = crate::judge::judge(&Settings::default(), &History::default(), &Trace::default());
     judgement.validity = Validity::Valid;
@@ -301,6 +329,7 @@ fn figures(plan: &Plan, history: &History, trace: &Trace) -> Judgement {
     judgement.last_message_ms = (plan.messages > 0).then_some(2990.0);
     judgement.converged_ms = (plan.workload != Workload::Echo).then_some(830.0);
     judgement.catch_up_ms = if plan.faulty { vec![420.0, 771.0, 1340.0] } else { Vec::new() };
+
     let kinds = match plan.workload {
         Workload::Echo => vec!["echo"],
         Workload::PnCounter => vec!["add", "read"],
@@ -320,6 +349,7 @@ fn figures(plan: &Plan, history: &History, trace: &Trace) -> Judgement {
             latency: quantiles(history.ops.iter().filter(mine).filter(ok).map(latency).collect()),
         });
     }
+
     if plan.workload == Workload::Broadcast {
         judgement.reads = history.ops.len() / 2;
         judgement.stale_reads = history.ops.len() / 9;
@@ -336,6 +366,7 @@ fn set_figures(judgement: &mut Judgement, history: &History, trace: &Trace) {
         stale: 41,
         ..SetFigures::default()
     };
+
     for op in &history.ops {
         let Call::Add(value) = op.call else { continue };
         let Some(arrivals) = trace.arrivals.get(&value) else { continue };
@@ -351,8 +382,10 @@ fn set_figures(judgement: &mut Judgement, history: &History, trace: &Trace) {
             last_node: last,
         });
     }
+
     judgement.slowest.sort_by(|a, b| b.latency_ms.unwrap_or(f64::MAX).total_cmp(&a.latency_ms.unwrap_or(f64::MAX)));
     judgement.slowest.truncate(10);
+
     set.stable = latencies.len();
     set.true_latency_ms = quantiles(latencies.clone());
     set.stable_latency_ms = quantiles(latencies.iter().map(|ms| (ms - 130.0).max(0.0)).collect());
@@ -367,6 +400,7 @@ pub(super) fn assert_well_formed(document: &str) {
         assert_text(&rest[..start]);
         let (tag, after) = rest[start + 1..].split_once('>').expect("unterminated tag");
         rest = after;
+
         if tag.starts_with('!') || tag.starts_with('?') {
             continue;
         }
@@ -374,6 +408,7 @@ pub(super) fn assert_well_formed(document: &str) {
             assert_eq!(open.pop(), Some(name), "a closing tag should match the last open tag");
             continue;
         }
+
         let (body, empty) = tag.strip_suffix('/').map_or((tag, false), |body| (body, true));
         let (name, attributes) = body.split_once([' ', '\n']).unwrap_or((body, ""));
         assert!(!name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric()), "invalid tag name: {name:?}");
@@ -382,6 +417,7 @@ pub(super) fn assert_well_formed(document: &str) {
             open.push(name);
         }
     }
+
     assert_text(rest);
     assert!(open.is_empty(), "unclosed tags: {open:?}");
 }

@@ -44,6 +44,7 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     entries.map(|e| (e.file_name().into_string().unwrap(), fs::read(e.path()).unwrap())).collect()
 }
 
+/// The files of a run's results folder, by name. `name` must be unique, because tests run in parallel.
 fn written(name: &str, sample: &Sample) -> BTreeMap<String, Vec<u8>> {
     let folder = Folder::new(name);
     write_folder(&folder.0, &sample.run(), &About::default()).unwrap();
@@ -73,6 +74,7 @@ fn ignored_finding_is_not_the_reason() {
     sample.settings.ignore = vec!["set-full".to_owned()];
     let text = screen(&sample.run(), 300, false);
     assert!(text.starts_with("INVALID    n2 printed a line"), "{text}");
+
     sample.judgement.validity = Validity::Valid;
     let text = screen(&sample.run(), 300, false);
     assert!(text.starts_with("VALID      all checks passed, except for 4 ignored findings"), "{text}");
@@ -94,6 +96,7 @@ fn screen_respects_its_width_and_height() {
         for width in [60, 80, 100, 140] {
             let text = screen(&sample.run(), width, false);
             let side = compare(&[vec![sample.run()], vec![sample.run()]], width, false);
+
             for line in text.lines().chain(side.lines()) {
                 assert!(line.chars().count() <= usize::from(width), "{name} at {width}: {line}");
             }
@@ -106,6 +109,7 @@ fn screen_respects_its_width_and_height() {
 fn colour_is_opt_in_and_node_escapes_are_removed() {
     let sample = testing::invalid_run();
     assert!(!screen(&sample.run(), 100, false).contains('\x1b'));
+
     let colourful = screen(&sample.run(), 100, true);
     assert!(colourful.starts_with("\x1b[1;31mINVALID\x1b[0m"));
     assert!(!colourful.contains("\x1b[31m\"nowhere"));
@@ -113,8 +117,11 @@ fn colour_is_opt_in_and_node_escapes_are_removed() {
 
 #[test]
 fn programs_are_compared_column_by_column() {
-    let (quiet, faulty) = (testing::quiet_run(), testing::faulty_run());
+    let quiet = testing::quiet_run();
+    let faulty = testing::faulty_run();
+
     let text = compare(&[vec![quiet.run()], vec![faulty.run()]], 100, false);
+
     let line = |name: &str| text.lines().find(|line| line.trim_start().starts_with(name)).unwrap().to_owned();
     assert_eq!(line("messages/op").split_whitespace().collect::<Vec<_>>(), ["messages/op", "0.95", "3.00"]);
     assert_eq!(line("verdict").split_whitespace().collect::<Vec<_>>(), ["verdict", "VALID", "VALID"]);
@@ -135,6 +142,7 @@ fn folder_omits_empty_plots() {
         "spacetime.svg",
     ];
     assert_eq!(names(&testing::faulty_run(), "names-set"), all);
+
     let counter = [
         "convergence.svg",
         "history.jsonl",
@@ -145,6 +153,7 @@ fn folder_omits_empty_plots() {
         "spacetime.svg",
     ];
     assert_eq!(names(&testing::counter_run(), "names-counter"), counter);
+
     assert_eq!(
         names(&testing::echo_run(), "names-echo"),
         ["history.jsonl", "latency.svg", "report.html", "results.json"]
@@ -160,6 +169,7 @@ fn documents_are_well_formed_and_self_contained() {
             if file.ends_with(".svg") || file.ends_with(".html") {
                 assert_well_formed(&text);
             }
+
             if file.ends_with(".html") {
                 for outside in ["http:", "https:", "src=", "url(", "@import"] {
                     assert!(!text.contains(outside), "{name}/{file} has {outside}");
@@ -183,6 +193,7 @@ fn node_output_is_escaped() {
 fn fault_labels_are_escaped_in_plots() {
     let mut sample = testing::faulty_run();
     sample.trace.faults[6].label = "<b> & \u{1b}: n1".to_owned();
+
     let files = written("labels", &sample);
     let svg = String::from_utf8(files["latency.svg"].clone()).unwrap();
     assert_well_formed(&svg);
@@ -199,15 +210,19 @@ fn output_is_deterministic() {
 fn results_and_history_can_be_read_back() {
     let sample = testing::faulty_run();
     let files = written("json", &sample);
+
     let results: serde_json::Value = serde_json::from_slice(&files["results.json"]).unwrap();
     assert_eq!(results["judgement"]["validity"], "valid");
     assert_eq!(results["settings"]["nodes"], 25);
     assert_eq!(results["net"]["peer_sent"], 6000);
     assert_eq!(results["faults"].as_array().unwrap().len(), sample.trace.faults.len());
+
     let history = String::from_utf8(files["history.jsonl"].clone()).unwrap();
     let ops: Vec<serde_json::Value> = history.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(ops.len(), sample.history.ops.len());
-    assert_eq!((&ops[0]["f"], &ops[0]["value"], &ops[0]["type"]), (&"add".into(), &0.into(), &"ok".into()));
+    assert_eq!(ops[0]["f"], "add");
+    assert_eq!(ops[0]["value"], 0);
+    assert_eq!(ops[0]["type"], "ok");
 }
 
 #[test]
@@ -215,7 +230,9 @@ fn messages_are_written_one_per_line() {
     let folder = Folder::new("messages");
     let sample = testing::quiet_run();
     let path = folder.0.join("messages.csv");
+
     write_messages(&path, &sample.trace).unwrap();
+
     let text = fs::read_to_string(path).unwrap();
     assert_eq!(text.lines().next(), Some("sent_us,from,to,bytes"));
     assert_eq!(text.lines().count(), 1 + sample.trace.messages.len());
@@ -245,6 +262,7 @@ fn thousands_of_faults_keep_the_page_small() {
             label: "a kill & a <restart>".to_owned(),
         })
         .collect();
+
     let page = page("faults", &sample);
     assert!(page.len() < 3_000_000, "{} bytes", page.len());
     assert_well_formed(&page);
@@ -264,6 +282,7 @@ fn extreme_statistics_do_not_panic() {
     sample.judgement.catch_up_ms = vec![f64::NAN];
     sample.trace.healed_us = 0;
     sample.trace.end_us = 0;
+
     assert_well_formed(&page("hostile", &sample));
     assert!(!screen(&sample.run(), 0, true).is_empty());
     assert!(!plot::sheets(&sample.run()).is_empty());
@@ -278,6 +297,7 @@ fn floors() -> Sheet {
         let marks = Layer::marks(at.to_vec(), Colour::SERIES[i]).shaped(Mark::SERIES[i % Mark::SERIES.len()]);
         marks.large().named(["relay", "rumor", "another program", "a third one"][i])
     };
+
     Sheet::new("floors", "Messages per operation against latency", Axis::linear("max latency, ms", 0.0, 2500.0))
         .caption("Nearer to the line is better.")
         .moments(vec![Moment { at: 600.0, label: "3d".to_owned() }, Moment { at: 2000.0, label: "3e".to_owned() }])
@@ -303,6 +323,7 @@ fn custom_plots_can_be_built() {
     for text in ["limit of 3d", "460 ms", "floor of any design", "max latency, ms", "prefers-color-scheme"] {
         assert!(alone.contains(text), "{text}");
     }
+
     for inline in sheet.inline().unwrap() {
         assert_well_formed(&inline);
         assert!(!inline.contains("xmlns"), "inline SVG should have no xmlns");
@@ -313,6 +334,7 @@ fn custom_plots_can_be_built() {
 fn empty_sheet_does_not_panic() {
     let sheet = Sheet::new("empty", "Empty", Axis::linear("x", 0.0, 0.0));
     assert_well_formed(&sheet.standalone().unwrap());
+
     let layer = Layer::line(vec![(f64::NAN, f64::INFINITY)], Colour::Blue);
     let sheet = sheet.panel(Panel::new(Axis::up_to("y", f64::NAN)).layer(layer));
     assert_well_formed(&sheet.standalone().unwrap());
@@ -325,8 +347,10 @@ fn page_links_only_to_existing_files() {
     fs::write(folder.0.join("nodes/n3.log"), "a panic").unwrap();
     fs::write(folder.0.join("nodes/n4.log"), "").unwrap();
     fs::write(folder.0.join("messages.log"), "").unwrap();
+
     write_folder(&folder.0, &testing::faulty_run().run(), &About::default()).unwrap();
     let page = fs::read_to_string(folder.0.join("report.html")).unwrap();
+
     for there in ["nodes/n3.log", "messages.log", "history.jsonl", "results.json"] {
         assert!(page.contains(&format!("<a href=\"{there}\">")), "{there}");
     }
@@ -334,6 +358,7 @@ fn page_links_only_to_existing_files() {
         !page.contains("nodes/n4.log") && !page.contains("nodes/n5.log"),
         "empty and missing logs should not be linked"
     );
+
     let alone = self::page("no-links", &testing::faulty_run());
     assert!(!alone.contains("messages.log") && !alone.contains("nodes/"));
 }
@@ -343,8 +368,10 @@ fn page_shows_date_version_and_command() {
     let folder = Folder::new("about");
     let about = About { date: "2025-11-21 03:15 UTC".to_owned(), ..About::default() };
     let sample = testing::quiet_run();
+
     write_folder(&folder.0, &sample.run(), &about).unwrap();
     let page = fs::read_to_string(folder.0.join("report.html")).unwrap();
+
     assert!(page.contains(&format!("2025-11-21 03:15 UTC, rumormill-lab {}", env!("CARGO_PKG_VERSION"))));
     assert!(page.contains(&format!("<code>{}</code>", sample.run().command)));
 }
@@ -374,6 +401,7 @@ fn merged_moment_labels_do_not_overlap() {
     let moment = |at, label: &str| Moment { at, label: label.to_owned() };
     let moments = vec![moment(50.0, "load ends"), moment(60.0, "healed"), moment(61.0, "all equal")];
     let sheet = Sheet::new("moments", "Moments", Axis::linear("s", 0.0, 100.0)).moments(moments);
+
     let [_, narrow] = sheet.panel(Panel::new(Axis::up_to("n", 1.0))).inline().unwrap();
     assert!(narrow.contains("load ends · healed · all equal"), "{narrow}");
 }
@@ -382,9 +410,12 @@ fn merged_moment_labels_do_not_overlap() {
 fn a_latency_without_a_value_is_omitted() {
     let mut sample = testing::invalid_run();
     let set = sample.judgement.set.as_mut().unwrap();
-    (set.true_latency_ms.max, set.stable_latency_ms.count) = (f64::INFINITY, 0);
+    set.true_latency_ms.max = f64::INFINITY;
+    set.stable_latency_ms.count = 0;
     sample.judgement.catch_up_ms.push(f64::INFINITY);
+
     let text = page("never", &sample) + &screen(&sample.run(), 100, false);
+
     for part in ["at most never", ">never<", "worst never", "latency of values", "<tbody>\n</tbody>"] {
         assert!(!text.contains(part), "{part}");
     }
@@ -392,11 +423,14 @@ fn a_latency_without_a_value_is_omitted() {
 
 #[test]
 fn a_missed_limit_has_no_green_header() {
-    let (mut sample, folder) = (testing::quiet_run(), Folder::new("missed"));
+    let mut sample = testing::quiet_run();
     sample.judgement.messages_per_op = 31.0;
     assert!(page("missed-test", &sample).contains("verdict unsure"));
+
+    // As a run of the challenge, it has failed.
+    let folder = Folder::new("missed");
     let mut report = super::Report::of(&sample.run());
-    report.challenge = Some(&super::CHALLENGES[5]);
+    report.challenge = Some(testing::challenge("3d"));
     report.write_folder(&folder.0, &About::default()).unwrap();
     let page = fs::read_to_string(folder.0.join("report.html")).unwrap();
     assert!(page.contains("verdict bad\">\n<h1>Gossip Glomers 3d: not passed</h1>") && !page.contains("VALID"));

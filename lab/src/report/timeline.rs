@@ -183,7 +183,9 @@ mod tests {
             ],
             ..Trace::default()
         };
+
         let all = intervals(&trace);
+
         let spans: Vec<_> = all.iter().map(|i| (i.kind, i.from_us, i.until_us)).collect();
         assert_eq!(
             spans,

@@ -179,39 +179,57 @@ impl Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::super::CHALLENGES;
     use super::*;
     use crate::check::testing::Run;
-    use crate::report::testing;
+    use crate::report::testing::{self, Sample, challenge};
     use crate::settings::{SECOND, Workload};
-    use crate::trace::End;
+    use crate::trace::{End, Lateness};
+
+    /// The failure of a run in challenge 3d, which allows 30 messages per operation and a latency of 600 ms.
+    fn failure_in_3d(sample: &Sample) -> Failure {
+        challenge("3d").failure(&Report::of(&sample.run())).unwrap()
+    }
+
+    fn set_max_latency(sample: &mut Sample, max_ms: f64) {
+        sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = max_ms;
+    }
 
     #[test]
     fn an_overloaded_machine_excuses_latency_but_not_cost() {
         let mut sample = testing::quiet_run();
-        let verdict = |sample: &testing::Sample| CHALLENGES[5].failure(&Report::of(&sample.run())).unwrap().validity;
-        sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = 4_000.0;
-        assert_eq!(verdict(&sample), Validity::Invalid);
+        set_max_latency(&mut sample, 4_000.0);
+        assert_eq!(failure_in_3d(&sample).validity, Validity::Invalid);
+
+        // The machine was overloaded, but the clients kept their rate.
         sample.judgement.passed.push("throughput");
-        let (checker, validity, message) = (Finding::MACHINE, Validity::Valid, String::new());
-        sample.judgement.findings.push(Finding { checker, validity, is_warning: true, follows: false, message });
-        assert_eq!(verdict(&sample), Validity::Unknown);
+        sample.judgement.findings.push(Finding {
+            checker: Finding::MACHINE,
+            validity: Validity::Valid,
+            is_warning: true,
+            follows: false,
+            message: String::new(),
+        });
+        assert_eq!(failure_in_3d(&sample).validity, Validity::Unknown);
+
         sample.judgement.messages_per_op = 50.0;
-        assert_eq!(verdict(&sample), Validity::Invalid);
+        assert_eq!(failure_in_3d(&sample).validity, Validity::Invalid);
     }
 
     #[test]
     fn short_stalls_excuse_only_a_narrow_miss() {
+        // These stalls can add three times 200 ms to the limit of 600 ms.
         let mut sample = testing::quiet_run();
-        sample.trace.journeys.lateness = crate::trace::Lateness { worst_us: 200_000, at_us: 0, sum_us: 2 * SECOND };
+        sample.trace.journeys.lateness = Lateness { worst_us: 200_000, at_us: 0, sum_us: 2 * SECOND };
+
         for (max_ms, validity) in [(790.0, Validity::Unknown), (1_900.0, Validity::Invalid)] {
-            sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = max_ms;
-            assert_eq!(CHALLENGES[5].failure(&Report::of(&sample.run())).unwrap().validity, validity);
+            set_max_latency(&mut sample, max_ms);
+            assert_eq!(failure_in_3d(&sample).validity, validity);
         }
     }
 
     #[test]
     fn a_missed_latency_has_the_hops_and_waits_of_the_slowest_value() {
+        // The value 7 travels along a line of nodes. Each keeps it for `wait_ms`, and each hop takes 100 ms.
         let cause = |hops: u32, wait_ms: u64| {
             let mut run = Run::new(Workload::Broadcast, 25);
             run.add(0, 0, 0, 7);
@@ -220,11 +238,14 @@ mod tests {
                 run.trace.journeys.record_send(vec![7]);
                 run.trace.journeys.record_end(hop as usize, End::Arrived, 100_000);
             }
-            let mut sample = testing::Sample { history: run.history, trace: run.trace, ..testing::quiet_run() };
-            sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = 800.0;
-            (sample.judgement.slowest[0].value, sample.judgement.slowest[0].last_node) = (7, hops as usize);
-            CHALLENGES[5].failure(&Report::of(&sample.run())).unwrap().diagnostic.cause
+
+            let mut sample = Sample { history: run.history, trace: run.trace, ..testing::quiet_run() };
+            set_max_latency(&mut sample, 800.0);
+            sample.judgement.slowest[0].value = 7;
+            sample.judgement.slowest[0].last_node = hops as usize;
+            failure_in_3d(&sample).diagnostic.cause
         };
+
         assert!(cause(8, 1).unwrap().starts_with("7 needed 8 hops, which took 800 ms, and waited 8 ms"));
         assert!(cause(2, 300).unwrap().starts_with("nodes kept 7 for 600 ms"));
         assert_eq!(cause(2, 1), None, "a fast route does not explain slow reads");
@@ -272,11 +293,11 @@ mod tests {
     }
 
     /// The verdict of a challenge, and the text above it.
-    fn screen(challenge: usize, run: Run) -> (Validity, String) {
-        let judgement = run.judge();
-        let sample = testing::Sample { settings: run.settings, history: run.history, trace: run.trace, judgement };
+    fn screen(id: &str, run: Run) -> (Validity, String) {
+        let sample = Sample::judged(run);
         let mut report = Report::of(&sample.run());
-        report.challenge = Some(&CHALLENGES[challenge]);
+        report.challenge = Some(challenge(id));
+
         let lead = report.lead();
         (lead.validity, crate::report::brief(&report, &lead, 200, 25).join("\n") + &lead.verdict)
     }
@@ -287,15 +308,16 @@ mod tests {
             (timer as Traffic, "n0 sends to n1 almost without a pause", "  tick"),
             (forwarding, "an endless forwarding loop", "  share"),
         ] {
-            let (validity, text) = screen(3, run_of_3b(20, 11_000, traffic));
+            let (validity, text) = screen("3b", run_of_3b(20, 11_000, traffic));
 
             assert!(validity == Validity::Invalid && text.contains(&format!("\nLikely cause: {cause}")), "{text}");
             assert!(text.contains(message) && !text.contains("machine"), "{text}");
         }
 
-        let (validity, text) = screen(3, run_of_3b(200, 21_000, timer));
+        // If every operation runs, only a flood that grows without a bound is harmful.
+        let (validity, text) = screen("3b", run_of_3b(200, 21_000, timer));
         assert!(validity == Validity::Valid && text.contains("flooded") && !text.contains("machine"), "{text}");
-        assert_eq!(screen(3, run_of_3b(200, 21_000, forwarding)).0, Validity::Invalid);
+        assert_eq!(screen("3b", run_of_3b(200, 21_000, forwarding)).0, Validity::Invalid);
     }
 
     #[test]
@@ -308,7 +330,7 @@ mod tests {
             let mut run = run_of_3b(20, messages, retrying);
             run.trace.lateness.worst_us = 0;
 
-            let (_, text) = screen(3, run);
+            let (_, text) = screen("3b", run);
             assert!(text.contains(advice) && !text.contains("orward"), "{text}");
         }
     }
@@ -317,23 +339,31 @@ mod tests {
     fn few_operations_are_only_a_warning() {
         let mut run = run_of_3b(20, 0, timer);
         run.trace.lateness.worst_us = 0;
-        let (validity, text) = screen(3, run);
+
+        let (validity, text) = screen("3b", run);
         assert!(validity == Validity::Valid && text.contains("invoked 20 of about 200 operations"), "{text}");
     }
 
     #[test]
     fn too_many_messages_get_a_breakdown_by_type_and_advice() {
         let mut run = Run::new(Workload::Broadcast, 25);
-        (run.settings.rate, run.settings.latency_us, run.settings.time_limit_us) = (100.0, 100_000, 20 * SECOND);
+        run.settings.rate = 100.0;
+        run.settings.latency_us = 100_000;
+        run.settings.time_limit_us = 20 * SECOND;
+        // Without a duration of the load, three operations do not count as a low rate.
         run.trace.main_until_us = 0;
+
         run.read(0, 0, 1, &[]);
         run.add(0, 10, 11, 7);
         run.read(1, 500, 501, &[7]);
-        for to in (1..25).cycle().take(72) {
+        // Each of the 24 peers receives the value three times, and acknowledges each copy.
+        for to in (1..25).cycle().take(3 * 24) {
             run.send(11, (0, to), r#"{"type":"share","message":7,"msg_id":1}"#, End::Arrived);
             run.send(11, (to, 0), r#"{"type":"share_ok","in_reply_to":1}"#, End::Arrived);
         }
-        let (validity, text) = screen(5, run);
+
+        let (validity, text) = screen("3d", run);
+
         assert_eq!(validity, Validity::Invalid);
         for part in
             ["50 % `share`, 50 % `share_ok`", "7 again", "in 72 messages of its own, although 24", "`share_ok` counts"]

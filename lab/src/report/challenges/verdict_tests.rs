@@ -43,6 +43,7 @@ fn run_of(kind: Node) -> Run {
         ..run.settings
     };
 
+    // Each round has one add and one read. A slow node's reads miss the values of the last second.
     let interval_ms = if matches!(kind, Node::Waiting | Node::Flooding) { 1_000 } else { 20 };
     let values_in_transit = if kind == Node::Slow { 50 } else { 0 };
     let mut values = Vec::new();
@@ -52,6 +53,7 @@ fn run_of(kind: Node) -> Run {
         run.add(0, at_ms, reply_ms, value);
         run.read(2, reply_ms + 1, reply_ms + 2, &values[..values.len().saturating_sub(values_in_transit)]);
     }
+
     if kind == Node::HangingOnWrites {
         run.info(1, LOAD_MS, Call::Add(-1));
         run.info(1, LOAD_MS + 5_000, Call::Add(-2));
@@ -83,11 +85,6 @@ fn run_of(kind: Node) -> Run {
     run
 }
 
-fn judged(run: Run) -> Sample {
-    let judgement = run.judge();
-    Sample { settings: run.settings, history: run.history, trace: run.trace, judgement }
-}
-
 #[test]
 fn each_kind_of_node_gets_its_verdict() {
     let table = [
@@ -102,12 +99,13 @@ fn each_kind_of_node_gets_its_verdict() {
         (Node::HangingOnWrites, "not passed", "not judged", "n1 answered no `broadcast`"),
         (Node::Rejecting, "not passed", "not passed", "no final read"),
     ];
+
     for (kind, idle, overloaded, reason) in table {
         for (stall_us, verdict) in [(0, idle), (2 * SECOND, overloaded)] {
             let mut run = run_of(kind);
             run.trace.lateness.worst_us = stall_us;
 
-            let text = challenges(&judged(run).run());
+            let text = challenges(&Sample::judged(run).run());
             let line = text.lines().next().unwrap();
             let is_right = line.starts_with(&format!("Gossip Glomers 3d: {verdict}")) && line.contains(reason);
             assert!(is_right, "{kind:?}, stalled for {stall_us} µs: {text}");
@@ -118,7 +116,7 @@ fn each_kind_of_node_gets_its_verdict() {
 #[test]
 fn a_hanging_node_passes_no_limit() {
     for kind in [Node::Hanging, Node::HangingOnWrites] {
-        let sample = judged(run_of(kind));
+        let sample = Sample::judged(run_of(kind));
         assert!(limits(&sample.run()).iter().all(|limit| limit.word() != "passed"), "{kind:?}");
     }
 }
@@ -131,6 +129,6 @@ fn a_hanging_log_fails_although_its_peer_returns_every_message() {
     run.ok(0, FINAL_MS, FINAL_MS + 1, poll.clone(), Answer::Messages(vec![(3, vec![(0, 7)])]));
     run.info(1, FINAL_MS, poll);
 
-    let text = challenges(&judged(run).run());
+    let text = challenges(&Sample::judged(run).run());
     assert!(text.contains("5b: not passed: 1 node answered no final read"), "{text}");
 }

@@ -220,7 +220,9 @@ mod tests {
     fn downsampling_keeps_the_final_value() {
         let mut points: Vec<(f64, f64)> = (0..5000).map(|i| (f64::from(i) * 0.004, f64::from(i))).collect();
         points.push((31.0, 4999.0));
+
         let kept = spaced(&points);
+
         assert!(kept.len() <= MAX_STEPS + 2, "{}", kept.len());
         assert_eq!(kept[kept.len() - 2..], [(4999.0 * 0.004, 4999.0), (31.0, 4999.0)]);
     }

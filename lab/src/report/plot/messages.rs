@@ -80,7 +80,10 @@ mod tests {
         let message = |sent_us| PeerMessage { sent_us, from: 0, to: 1, bytes: 10 };
         let messages = [0, 1, 999_999, 1_000_000, 10_000_000].map(message).to_vec();
         let trace = Trace { messages, end_us: 10_000_000, ..Trace::default() };
+
         let (messages, bytes) = rates(&trace, 10_000_001, SECOND);
+
+        // Each point is the start of a bin in seconds, and its rate. A last point closes the last bin.
         assert_eq!(messages[..3], [(0.0, 3.0), (1.0, 1.0), (2.0, 0.0)]);
         assert_eq!(messages[10..], [(10.0, 1.0), (11.0, 1.0)]);
         assert_eq!(bytes[0], (0.0, 30.0));

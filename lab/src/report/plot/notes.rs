@@ -75,23 +75,32 @@ mod tests {
 
     #[test]
     fn labels_stay_inside_and_do_not_overlap() {
+        // Prime steps scatter the points.
         let points: Vec<Pixel> = (0..60).map(|i| (100 + i * 37 % 400, 60 + i * 53 % 200)).collect();
         let notes: Vec<(Pixel, &str)> = points.iter().map(|point| (*point, "3/200")).collect();
         let corners = [(0, 0), (600, 300)];
+
         let places: Vec<Pixel> = place(&notes, &points, corners).into_iter().flatten().collect();
-        let width = theme::text_width("3/200");
+
         assert!(places.len() > 5, "some labels must fit");
-        for (i, a) in places.iter().enumerate() {
-            assert!(a.0 >= 0 && a.0 + width <= 600 && a.1 - TEXT / 2 >= 0 && a.1 + TEXT / 2 <= 300);
-            assert!(places[..i].iter().all(|b| (a.0 - b.0).abs() >= width || (a.1 - b.1).abs() >= TEXT));
+        let width = theme::text_width("3/200");
+        for (i, &(left, middle)) in places.iter().enumerate() {
+            assert!(left >= 0 && left + width <= 600);
+            assert!(middle - TEXT / 2 >= 0 && middle + TEXT / 2 <= 300);
+
+            let is_apart = |(x, y): &Pixel| (left - x).abs() >= width || (middle - y).abs() >= TEXT;
+            assert!(places[..i].iter().all(is_apart));
         }
     }
 
     #[test]
     fn label_goes_right_of_its_point_except_at_the_edge() {
         let corners = [(0, 0), (1_000, 300)];
-        let (near, far) = ((100, 100), (990, 100));
+        let near = (100, 100);
+        let far = (990, 100);
+
         let places = place(&[(near, "a"), (far, "b")], &[near, far], corners);
+
         assert!(places[0].unwrap().0 > near.0 && places[1].unwrap().0 < far.0);
     }
 }

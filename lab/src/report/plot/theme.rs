@@ -141,7 +141,8 @@ mod tests {
     }
 
     fn contrast(a: u32, b: u32) -> f64 {
-        let (a, b) = (luminance(a), luminance(b));
+        let a = luminance(a);
+        let b = luminance(b);
         (a.max(b) + 0.05) / (a.min(b) + 0.05)
     }
 
@@ -149,6 +150,8 @@ mod tests {
     fn colours_are_distinct_and_contrast_in_both_themes() {
         for (i, colour) in Colour::ALL.into_iter().enumerate() {
             assert!(Colour::ALL[..i].iter().all(|other| other.light() != colour.light()), "{colour:?}");
+
+            // WCAG 2 requires a contrast of 4.5 for text, and 3 for graphics.
             let min = match colour {
                 Colour::Ink | Colour::Muted => 4.5,
                 Colour::Grid | Colour::Paper => continue,

@@ -21,21 +21,28 @@ fn with_bodies(bodies: Vec<Vec<u8>>) -> Sample {
 
 #[test]
 fn the_page_says_what_it_and_the_log_omit() {
+    // The first body fills the page. The third fills the log, which then refuses the fourth too.
     let sizes = [MAX_PAGE_BYTES, 1, MAX_LOGGED_BYTES, 1];
-    let page = section(&with_bodies(sizes.map(|size| vec![0; size]).into()).run(), None);
+    let sample = with_bodies(sizes.map(|size| vec![0; size]).into());
+
+    let page = section(&sample.run(), None);
+
     assert!(page.len() < MAX_PAGE_BYTES);
-    assert!(
-        page.contains("missing the last 2 messages") && page.contains("omits the middle of bodies over 25,165,824")
-    );
+    assert!(page.contains("missing the last 2 messages"));
+    assert!(page.contains(&format!("omits the middle of bodies over {}", count(MAX_PAGE_BYTES / 2))));
 }
 
 #[test]
 fn a_body_is_exact_in_the_file_and_inert_elsewhere() {
     let body = b"</script>%\r\x1b\xff";
-    let (sample, mut file) = (with_bodies(vec![body.to_vec()]), Vec::new());
+    let sample = with_bodies(vec![body.to_vec()]);
+
+    let mut file = Vec::new();
     write_log(&mut file, &sample.settings, &sample.trace).unwrap();
     assert!(file.trim_ascii_end().ends_with(body));
+
     assert!(section(&sample.run(), None).contains("\t%3C/script>%25%0D\x1b\u{fffd}\n"));
+
     let evidence = Evidence::default().with([Event::Logged(0)]);
     assert!(terminal(&sample.run(), &evidence, 100, 9)[0].contains("</script>% ·\u{fffd}"));
 }
@@ -44,6 +51,7 @@ fn a_body_is_exact_in_the_file_and_inert_elsewhere() {
 fn a_failure_without_evidence_shows_no_messages() {
     let sample = with_bodies(vec![b"{}".to_vec()]);
     let failure = Diagnostic::new("rule", crate::judgement::Validity::Invalid, "n0 at 0.00 s".to_owned());
+
     assert!(behind_failure(&sample.run(), Some(&failure), 100).is_empty());
     assert!(section(&sample.run(), Some(&failure)).contains(r#""evidence":[]"#));
 }
@@ -52,8 +60,14 @@ fn a_failure_without_evidence_shows_no_messages() {
 fn stderr_is_bounded_and_leaves_the_capacity_for_messages() {
     let mut sample = with_bodies(vec![b"{}".to_vec()]);
     let log = &mut sample.trace.journeys.log;
-    (0..3).for_each(|_| log.push_stderr(0, 0, "x".repeat(MAX_STDERR_BYTES / 2)));
-    assert_eq!((log.stderr.len(), log.push(log.entries[0].clone())), (2, Some(1)));
+    for _ in 0..3 {
+        log.push_stderr(0, 0, "x".repeat(MAX_STDERR_BYTES / 2));
+    }
+
+    let second_message = log.push(log.entries[0].clone());
+
+    assert_eq!(log.stderr.len(), 2);
+    assert_eq!(second_message, Some(1));
     assert!(section(&sample.run(), None).contains("stderr is only in the folder nodes"));
 }
 
@@ -63,16 +77,19 @@ fn a_long_body_is_shortened_around_its_subject() {
         let sample = with_bodies(vec![body.to_string().into_bytes()]);
         readable::in_evidence(&sample.trace, &evidence, &sample.trace.journeys.log.entries[0], 50)
     };
+
     let values: Vec<i64> = (0..500).filter(|value| *value != 300).collect();
     assert_eq!(
         row(json!({"type": "read_ok", "messages": values}), Evidence::of_value(300)),
         "read_ok […,295,296,297,298,299,301,302,303,…]"
     );
+
     let log: Vec<[i64; 2]> = (0..50).map(|offset| [offset, 49 - offset]).collect();
     assert_eq!(
         row(json!({"type": "poll_ok", "msgs": {"1": log, "9": log, "3": log}}), Evidence::of_entry(9, 30)),
         r#"poll_ok {…,"9":[…,[29,20],[30,19],[31,18],…],…}"#
     );
+
     let padded = json!({"type": "share", "trace": "x".repeat(99), "values": [300]});
     assert!(row(padded, Evidence::of_value(300)).starts_with("share values=[300] trace="));
 }

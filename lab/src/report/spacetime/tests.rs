@@ -17,8 +17,11 @@ fn sample() -> Sample {
     let mut sample = testing::empty_run();
     sample.settings.latency_us = 100 * MS;
     let trace = &mut sample.trace;
-    (trace.main_from_us, trace.end_us) = (50 * MS, 9 * SECOND);
+    trace.main_from_us = 50 * MS;
+    trace.end_us = 9 * SECOND;
+
     let messages = [
+        // The sender, the receiver, the time of sending, the outcome and the value.
         (0, 1, 110, End::Arrived, 7),
         (0, 2, 110, End::Cut, 7),
         (1, 2, 300, End::Arrived, 7),
@@ -35,6 +38,7 @@ fn sample() -> Sample {
         what: FaultChange::Partition { cuts: 2 },
         label: "one: n2 cut off".to_owned(),
     });
+
     let op = |index, node, call, at_ms: u64, answer| Op {
         index,
         client: node,
@@ -51,6 +55,7 @@ fn sample() -> Sample {
         op(1, 1, Call::Read, 150, values(&[])),
         op(2, 1, Call::Read, 250, values(&[7])),
     ];
+
     sample.judgement.slowest =
         vec![Slow { value: 7, node: 0, acknowledged_us: 101 * MS, latency_ms: None, last_node: 4 }];
     sample
@@ -69,6 +74,7 @@ fn scene_of(sample: &Sample) -> scene::Scene {
 #[test]
 fn slowest_value_is_tracked() {
     let scene = scene_of(&sample());
+
     let arrows: Vec<_> = scene.arrows.iter().map(|a| (a.from, a.to, a.end, a.part, a.label.as_str())).collect();
     assert_eq!(arrows.len(), 4);
     for arrow in [
@@ -79,6 +85,7 @@ fn slowest_value_is_tracked() {
     ] {
         assert!(arrows.contains(&arrow), "{arrow:?} in {arrows:?}");
     }
+
     let replies: Vec<_> = scene.requests.iter().map(|request| request.reply).collect();
     assert_eq!(replies, [Reply::Written, Reply::Missing, Reply::Read]);
 }
@@ -98,16 +105,23 @@ fn invalid_run_focuses_on_its_first_finding() {
     sample.judgement.validity = Validity::Invalid;
     let failure = failure(Evidence::default().with([Event::Violation(0)]));
     let run = sample.run();
+
     let focus = window::best(&run, Some(&failure));
     assert!(focus.from_us < at_us && at_us < focus.until_us && focus.nodes == [3], "{focus:?}");
-    let diagram = diagram(&run, Some(&failure), None, &[(3, at_us), (3, 60 * SECOND)]).unwrap();
-    assert_eq!((diagram.link(3, at_us), diagram.link(3, 60 * SECOND)), (Some("#n3-500".to_owned()), None));
+
+    // Only a time inside the diagram gets an anchor.
+    let outside_us = 60 * SECOND;
+    let diagram = diagram(&run, Some(&failure), None, &[(3, at_us), (3, outside_us)]).unwrap();
+    assert_eq!(diagram.link(3, at_us), Some("#n3-500".to_owned()));
+    assert_eq!(diagram.link(3, outside_us), None);
     assert!(diagram.inline().contains("id=\"n3-500\""));
 }
 
 #[test]
 fn lost_value_is_tracked() {
-    let (sample, failure) = (testing::invalid_run(), failure(Evidence::of_value(17)));
+    let sample = testing::invalid_run();
+    let failure = failure(Evidence::of_value(17));
+
     assert_eq!(window::best(&sample.run(), Some(&failure)).value, Some(17));
     assert_ne!(window::best(&sample.run(), None).value, Some(17));
 }
@@ -117,8 +131,11 @@ fn requested_range_shows_only_its_nodes() {
     let sample = sample();
     let window = Window { from_us: 0, until_us: 100 * MS, nodes: vec![2, 0] };
     let run = sample.run();
+
     let scene = scene(&run, &window::requested(&run, None, &window));
-    assert_eq!((scene.nodes, scene.arrows.len()), (vec![0, 2], 1));
+    assert_eq!(scene.nodes, [0, 2]);
+    assert_eq!(scene.arrows.len(), 1);
+
     let diagram = diagram(&run, None, Some(&window), &[]).unwrap();
     assert_eq!(diagram.title, "Messages from 0 s to 0.10 s");
     assert!(diagram.caption.contains("3 of 5 nodes are not shown"), "{}", diagram.caption);
@@ -132,17 +149,18 @@ fn large_run_is_limited_and_labels_do_not_overlap() {
         for focus in [window::best(&run, None), window::requested(&run, None, &whole)] {
             let scene = scene(&run, &focus);
             assert!(scene.nodes.len() <= 9 && scene.arrows.len() <= 160 && scene.requests.len() <= 200);
+
             let picture = Picture::new(&run, &focus, &scene);
             let texts = picture.texts();
             for (i, a) in texts.iter().enumerate() {
                 for b in &texts[..i] {
-                    assert!(
-                        a.left >= b.right || b.left >= a.right || a.top >= b.bottom || b.top >= a.bottom,
-                        "{a:?} covers {b:?}"
-                    );
+                    let is_beside = a.left >= b.right || b.left >= a.right;
+                    let is_above_or_below = a.top >= b.bottom || b.top >= a.bottom;
+                    assert!(is_beside || is_above_or_below, "{a:?} covers {b:?}");
                 }
             }
         }
+
         let diagram = diagram(&run, None, Some(&whole), &[]).unwrap();
         assert!(diagram.caption.contains("are omitted"), "{}", diagram.caption);
         assert_well_formed(&diagram.standalone());
