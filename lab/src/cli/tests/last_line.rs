@@ -48,7 +48,7 @@ fn a_test_with_the_cluster_of_a_challenge_names_the_finding_too() {
 
 #[test]
 fn a_pass_of_a_store_that_forgets_every_write_says_so() {
-    let source = FLOOD.replace("elif kind !=", "elif kind == 'txn': more = dict(txn=body['txn'])\n    elif kind !=");
+    let source = flood_with("elif kind == 'txn': more = dict(txn=body['txn'])");
 
     let (status, output) = run_with_status("forgets", "challenge 6a", &source);
 

@@ -5,7 +5,9 @@ use super::*;
 #[test]
 fn a_failed_challenge_names_the_cause_and_ends_with_its_command() {
     let output = run("flood", "challenge 3c", FLOOD);
-    let lost = output.split_once("Likely cause: no node sent ").unwrap().1.split(' ').next().unwrap();
+
+    // The symptom, the evidence and the cause are all about one value, and each appears once.
+    let lost = between(&output, "Likely cause: no node sent ", " ");
     let parts = [
         "values never reached n4.".to_owned(),
         format!("✗ n4 push {lost} dropped by a partition"),
@@ -13,7 +15,10 @@ fn a_failed_challenge_names_the_cause_and_ends_with_its_command() {
         format!("{lost} to n4 again after the heal"),
         "3c: not passed To reproduce".to_owned(),
     ];
-    parts.iter().for_each(|part| assert_eq!(output.matches(part).count(), 1, "{part}: {output}"));
+    for part in &parts {
+        assert_eq!(output.matches(part).count(), 1, "{part}: {output}");
+    }
+
     assert!(result_file("flood", "messages.tsv").contains("\tn0\tseq-kv\tdelivered\t"));
     assert!(
         output.ends_with("challenge 3c --seed 0 --results flood --bin python3 -- -IS lockstep.py node.py flood"),
@@ -26,9 +31,11 @@ fn a_run_ends_early_only_if_reads_confirm_convergence() {
     let forgetful = FLOOD.replace("seen or None", "seen[1:]");
     for (name, source, is_early) in [("early", FLOOD, true), ("forgetful", &forgetful, false)] {
         let output = run(name, "test --node-count 1 --time-limit 0.1 --write-share 1", source);
-        let results: serde_json::Value = serde_json::from_str(&result_file(name, "results.json")).unwrap();
-        let time = |key| results["times"][key].as_u64().unwrap();
-        assert_eq!(time("final_us") - time("healed_us") < 10_000_000, is_early, "{output}");
+
+        // The full recovery time is 10 s.
+        let times = &results_of(name)["times"];
+        let recovery_us = times["final_us"].as_u64().unwrap() - times["healed_us"].as_u64().unwrap();
+        assert_eq!(recovery_us < 10_000_000, is_early, "{output}");
     }
 }
 
@@ -36,8 +43,11 @@ fn a_run_ends_early_only_if_reads_confirm_convergence() {
 fn a_restarted_process_gets_ten_old_messages_and_no_topology() {
     fs::write(path("kill.schedule"), "0 kill n1").unwrap();
     let command = "test --node-count 2 --concurrency 1 --write-share 1 --time-limit 0.1 --recovery 0";
+    // n0 sends each value 20 times to n1, which is down.
     let source = FLOOD.replace("in peers]", "in [*peers] * 20]");
+
     let output = run("restart", &format!("{command} --schedule @kill.schedule"), &source);
+
     let log = result_file("restart", "nodes/n1.log");
     assert!(log.ends_with(&format!("topology\ninit\n{}write_ok\nread\n", "push\n".repeat(10))), "{log}{output}");
 }
@@ -59,7 +69,9 @@ fn a_node_that_exits_on_an_optional_request_is_not_blamed() {
 fn stderr_is_a_pipe() {
     let log = "import os, stat; assert stat.S_ISFIFO(os.fstat(2).st_mode); print(kind, file=open('/dev/stderr', 'w'))";
     let source = FLOOD.replace("print(kind, file=sys.stderr, flush=True)", log);
+
     let output = run("pipe", "test --node-count 1 --time-limit 0.1 --write-share 1", &source);
+
     let log = result_file("pipe", "nodes/n0.log");
     assert!(output.starts_with("VALID") && log.starts_with("init\nwrite_ok\ntopology\nbroadcast\n"), "{log}{output}");
 }
@@ -67,7 +79,8 @@ fn stderr_is_a_pipe() {
 #[test]
 fn the_command_of_a_failed_challenge_has_the_seed_that_was_drawn() {
     let (_, output) = run_unseeded("drawn", "challenge 1", FLOOD);
-    let seed = output.split_once(", seed ").unwrap().1.split_once(':').unwrap().0;
+
+    let seed = between(&output, ", seed ", ":");
     for text in [&output, &result_file("drawn", "report.html")] {
         assert_contains(text, &[&format!("python3 --seed {seed} -- ")]);
     }
@@ -76,10 +89,14 @@ fn the_command_of_a_failed_challenge_has_the_seed_that_was_drawn() {
 #[test]
 fn a_new_key_is_polled_from_zero_whatever_offset_is_listed() {
     for listed in [-1, 99] {
-        let source = source_of("mistakes.py").replace("[at + 1 :]", "[range(99).index(at) :]");
-        let source = source
-            .replace(r#"{"offsets": {}} if"#, &format!(r#"{{"offsets": dict.fromkeys(body["keys"], {listed})}} if"#));
+        // The node polls correctly, but crashes on an offset outside 0 to 98. It lists `listed` for every key.
+        let lists = format!(r#"{{"offsets": dict.fromkeys(body["keys"], {listed})}} if"#);
+        let source = source_of("mistakes.py")
+            .replace("[at + 1 :]", "[range(99).index(at) :]")
+            .replace(r#"{"offsets": {}} if"#, &lists);
+
         let output = run("late_poll", "test -w kafka --node-count 1 --rate 500 --time-limit 1", &source);
+
         assert!(output.starts_with("VALID") && output.contains("never committed"), "{output}");
     }
 }

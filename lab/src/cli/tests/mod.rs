@@ -37,6 +37,11 @@ for message in map(json.loads, sys.stdin):
     if "msg_id" in body: send(message["src"], type=body["type"] + "_ok", in_reply_to=body["msg_id"], **more)
 "#;
 
+/// [`FLOOD`] with a further `elif` branch, which precedes the one that stores a value.
+fn flood_with(branch: &str) -> String {
+    FLOOD.replace("elif kind !=", &format!("{branch}\n    elif kind !="))
+}
+
 /// The interpreter itself. `python3` may be a version manager's script, which takes longer than most runs.
 static PYTHON: LazyLock<String> = LazyLock::new(|| {
     let found = Command::new("python3").args(["-c", "import sys; print(sys.executable, end='')"]).output().unwrap();
@@ -106,11 +111,25 @@ fn source_of(node: &str) -> String {
     fs::read_to_string(Path::new(NODES).join(node)).unwrap()
 }
 
+/// The parsed `results.json` of the latest run with this name.
+fn results_of(name: &str) -> serde_json::Value {
+    result_file(name, "results.json").parse().unwrap()
+}
+
+/// The text between the first `start` and the next `end`.
+#[track_caller]
+fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    let (_, rest) = text.split_once(start).unwrap_or_else(|| panic!("{start} is not in {text}"));
+    rest.split_once(end).map_or(rest, |(inside, _)| inside)
+}
+
 fn result_file(name: &str, file: &str) -> String {
     fs::read_to_string(path(name).join("latest").join(file)).unwrap()
 }
 
 #[track_caller]
 fn assert_contains(output: &str, parts: &[&str]) {
-    parts.iter().for_each(|part| assert!(output.contains(part), "{part} is not in {output}"));
+    for part in parts {
+        assert!(output.contains(part), "{part} is not in {output}");
+    }
 }

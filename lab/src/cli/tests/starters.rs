@@ -81,6 +81,7 @@ fn a_node_without_kv_read_is_shown_the_request_and_the_reply() {
             with_branches(&format!("elif kind == 'bench_write': pass\n    elif kind == 'kv_read': {reaction}"));
         let request = r#"Request: {"type":"kv_read","msg_id":1,"key":"0"}"#;
         let reply = r#"Reply: {"type":"kv_read_ok","in_reply_to":1,"value":"0"}"#;
+
         assert_contains(&run("kv", "experiment kv --node-count 2", &source), &[request, reply, r#""code":20"#]);
     }
 
@@ -102,6 +103,8 @@ fn two_messages_on_one_line_get_the_advice_to_lock() {
 fn a_counter_that_gossips_from_the_start_is_told_how_to_wait() {
     let source = with_branches("elif kind == 'read': more = dict(value=0)\n    elif kind == 'hello': continue");
     let source = source.replace(r#"send("seq-kv""#, r#"send(peers[0], type="hello"); send("seq-kv""#);
+
     let output = run("early", "test -w g-counter --node-count 2 --write-share 0 --time-limit 1", &source);
+
     assert_contains(&output, &["n0 started to gossip directly after `init`. That is valid", "another message."]);
 }

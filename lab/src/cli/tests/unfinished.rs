@@ -8,10 +8,12 @@ use super::*;
 fn a_wrong_key_is_named_before_the_long_runs() {
     let source = FLOOD.replace(r#"{"messages":"#, r#"{"message":"#);
     let mistake = r#"No `read` succeeded: read_ok has the key "message" and lacks "messages""#;
+
     let output = run("wrong-key", "challenge 3c", &source);
     assert_contains(&output, &["With no faults", mistake]);
     assert_contains(output.split_once("3c: not passed").unwrap().1, &["no valid `read_ok`"]);
     assert!(!output.contains("Checked only by the lab"), "{output}");
+
     assert_contains(&run("wrong-key", "experiment broadcast --node-count 2", &source), &["experiment needs", mistake]);
     assert_contains(&run("wrong-key", "experiment kv --node-count 2", &source), &["node that answers `bench_write`"]);
 }
@@ -20,15 +22,20 @@ fn a_wrong_key_is_named_before_the_long_runs() {
 fn a_lost_update_is_named() {
     let command = "test -w g-counter --node-count 3 --rate 200 --time-limit 1 --latency 5 --recovery 4.1";
     let source = &source_of("lost_update.py");
+
     let output = run("lost-update", command, source);
+
     assert_contains(
         &output,
         &["a read and then a write loses updates", r#""total" in seq-kv"#, "[Maelstrom checks this]"],
     );
+
+    // The evidence has both updates.
     let messages = output.split_once("The messages behind the failure:").unwrap().1;
     for kind in ["→ seq-kv read ", "seq-kv → n", "seq-kv write key"] {
         assert_eq!(messages.matches(kind).count(), 2, "{output}");
     }
+
     assert_contains(&result_file("lost-update", "spacetime.svg"), &[">seq-kv<", "n0 to seq-kv"]);
 }
 
@@ -43,7 +50,9 @@ fn a_value_that_nobody_sent_is_named() {
 fn endless_forwarding_is_not_called_silent() {
     let source =
         FLOOD.replace(r#"if kind == "broadcast""#, r#"if "message" in body"#).replace("seen or None", "[*{*seen}]");
+
     let output = run("endless", "test --node-count 2 --write-share 1 --latency 5 --time-limit 1 --recovery 1", &source);
+
     assert_contains(&output, &["Likely cause: an endless forwarding loop", "→ n1 push"]);
     assert!(!result_file("endless", "report.html").contains("Silent after"));
 }
@@ -59,7 +68,11 @@ fn generators_have_the_mix_and_the_keys_of_maelstrom() {
         let percent = 100 * hits.iter().filter(|hit| **hit).count() / hits.len();
         assert!((29..37).contains(&percent), "{percent}");
     };
+
+    // A third of a counter's operations are writes.
     assert_third(history("g-counter").map(|op| op["f"] != "read").collect());
+
+    // Keys are so skewed that a third of the steps have the key of the previous one.
     let micros = history("txn-rw-register").flat_map(|op| op["value"].as_array().unwrap().clone());
     let keys: Vec<_> = micros.map(|micro| micro["read"][0].as_u64().or(micro["write"][0].as_u64())).collect();
     assert_third(keys.windows(2).map(|pair| pair[0] == pair[1]).collect());
@@ -67,8 +80,10 @@ fn generators_have_the_mix_and_the_keys_of_maelstrom() {
 
 #[test]
 fn a_lossy_node_gets_its_figures() {
-    let stats = "elif kind == 'gossip_stats': more = dict(messages_per_op=0.5, unique_messages=0)\n    elif kind !=";
-    let output = run("lossy", "experiment broadcast --node-count 3 --rate 10", &FLOOD.replace("elif kind !=", stats));
+    let source = flood_with("elif kind == 'gossip_stats': more = dict(messages_per_op=0.5, unique_messages=0)");
+
+    let output = run("lossy", "experiment broadcast --node-count 3 --rate 10", &source);
+
     assert_contains(
         &output,
         &["No: ", "never reached", "messages per operation", "measurement in messages_per_op, unique_messages"],
@@ -78,9 +93,12 @@ fn a_lossy_node_gets_its_figures() {
 
 #[test]
 fn the_terminal_shows_the_very_replies_that_a_finding_names() {
-    let generate =
-        "elif kind == 'generate': seen.append(0); more = {'id': len(seen) - (len(seen) == 3)}\n    elif kind !=";
+    // The ids are 1, 2, 2, 4 and so on.
+    let source = flood_with("elif kind == 'generate': seen.append(0); more = {'id': len(seen) - (len(seen) == 3)}");
     let command = "test -w unique-ids --node-count 1 --concurrency 4 --rate 1000 --time-limit 1";
-    let output = run("twice", command, &FLOOD.replace("elif kind !=", generate));
-    assert_eq!(["generate_ok 2 ", "generate_ok "].map(|text| output.matches(text).count()), [2, 2], "{output}");
+
+    let output = run("twice", command, &source);
+
+    assert_eq!(output.matches("generate_ok 2 ").count(), 2, "{output}");
+    assert_eq!(output.matches("generate_ok ").count(), 2, "{output}");
 }
