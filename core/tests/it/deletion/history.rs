@@ -80,8 +80,8 @@ pub(super) struct Circumstances {
     pub(super) level: u8,
     /// The seat of a newcomer, if a member that knew it has lost its data before all others knew it too.
     pub(super) forgotten_newcomer: Option<usize>,
-    /// Whether the newest kept change is too far beyond the frontier of every node to be marked.
-    pub(super) is_beyond_windows: bool,
+    /// Whether any node has marked the dot of the newest kept change, and can therefore pass it on.
+    pub(super) is_marked: bool,
 }
 
 /// A key, or an element of the set.
@@ -95,6 +95,8 @@ pub(super) struct Item {
     has_gone_backwards: bool,
     /// The writes that a process has received from a dead one, after it had started without data.
     late_stamps_us: Vec<u64>,
+    /// Whether a deletion has reached a node too far beyond its frontier to be marked.
+    has_deletion_beyond_window: bool,
 }
 
 impl Item {
@@ -124,6 +126,10 @@ impl Item {
 
     pub(super) fn record_late_write(&mut self, stamp_us: u64) {
         self.late_stamps_us.push(stamp_us);
+    }
+
+    pub(super) fn record_deletion_beyond_window(&mut self) {
+        self.has_deletion_beyond_window = true;
     }
 
     /// Even with a disk, a node may not have saved the changes of its peers yet.
@@ -238,7 +244,7 @@ impl Item {
             Some(Limit::ForgottenNewcomer)
         } else if self.changes[position..].iter().any(is_from_slow_clock) {
             Some(Limit::SlowClock)
-        } else if circumstances.is_beyond_windows {
+        } else if self.has_deletion_beyond_window && !circumstances.is_marked {
             Some(Limit::DeletionBeyondWindow)
         } else {
             None

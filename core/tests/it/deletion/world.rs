@@ -1,6 +1,6 @@
 //! Plays one plan: clients change data while the faults strike, and then the cluster has to recover.
 
-use rumormill_core::causality::{Causality, WINDOW};
+use rumormill_core::causality::{Causality, Row, WINDOW};
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Operation, Receipt, Sum, Value};
 use rumormill_sim::{Cluster, Disk, State};
@@ -471,15 +471,26 @@ impl World {
             if reading == Reading::Backwards {
                 relapsed_item = Some(number);
             }
-            if let Some(stamp_us) = stamp_us
-                && reading != Reading::Unchanged
-                && self.is_purged_anywhere(number, stamp_us)
-                && self.is_fed_by_dead_process(seat)
-            {
-                self.items[number].record_late_write(stamp_us);
+            if reading != Reading::Unchanged {
+                self.record_causes(seat, number, stamp_us);
             }
         }
         relapsed_item
+    }
+
+    /// Records how a new reading has reached a node, if that can cause a documented limit.
+    fn record_causes(&mut self, seat: usize, number: usize, stamp_us: Option<u64>) {
+        if let Some(stamp_us) = stamp_us {
+            if self.is_purged_anywhere(number, stamp_us) && self.is_fed_by_dead_process(seat) {
+                self.items[number].record_late_write(stamp_us);
+            }
+            return;
+        }
+
+        let deletion = self.items[number].origin_of_newest_kept();
+        if deletion.is_some_and(|origin| self.is_beyond_window(seat, origin)) {
+            self.items[number].record_deletion_beyond_window();
+        }
     }
 
     /// The timestamp of the item's value, if the node has one.
@@ -489,6 +500,19 @@ impl World {
             Data::Keys => member.store().map.get(Value::Int(number as i64)).map(|(_, stamp_us)| stamp_us),
             Data::Elements => member.set_contains(SET, &number.to_string()).then_some(ELEMENT_STAMP_US),
         }
+    }
+
+    /// A node's copy of the row in which a change was made.
+    fn row_of(&self, seat: usize, origin: Origin) -> Option<&Row> {
+        let Causality { members, rows, .. } = &self.member(seat).replica().causality;
+        let author = members.find(&self.cluster.ids()[origin.author])?;
+        Some(rows.get(rows.find(author, origin.epoch)?))
+    }
+
+    /// Whether a node is missing so many earlier changes of the author that it cannot mark this one.
+    fn is_beyond_window(&self, seat: usize, origin: Origin) -> bool {
+        let frontier = self.row_of(seat, origin).map_or(0, |row| row.frontier);
+        origin.seq > frontier + 1 + WINDOW
     }
 
     /// Whether the item is deleted, and some node has purged a tombstone that is at least as new as this write.
@@ -510,20 +534,13 @@ impl World {
     // Verdicts.
 
     fn circumstances(&self, item: &Item) -> Circumstances {
-        let is_too_far_ahead = |origin| self.running().all(|seat| self.is_too_far_ahead(seat, origin));
+        let is_marked =
+            |origin| self.running().any(|seat| self.row_of(seat, origin).is_some_and(|row| row.contains(origin.seq)));
         Circumstances {
             level: self.plan.level,
             forgotten_newcomer: self.forgotten_newcomer,
-            is_beyond_windows: item.origin_of_newest_kept().is_some_and(is_too_far_ahead),
+            is_marked: item.origin_of_newest_kept().is_some_and(is_marked),
         }
-    }
-
-    /// Whether a node is missing so many earlier changes of the author that it cannot mark this one.
-    fn is_too_far_ahead(&self, seat: usize, origin: Origin) -> bool {
-        let Causality { members, rows, .. } = &self.member(seat).replica().causality;
-        let row = members.find(&self.cluster.ids()[origin.author]).and_then(|author| rows.find(author, origin.epoch));
-        let frontier = row.map_or(0, |row| rows.get(row).frontier);
-        origin.seq > frontier + 1 + WINDOW
     }
 
     /// Keeps the cluster from converging until no node shows a deleted value.
