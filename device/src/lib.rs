@@ -487,6 +487,15 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         self.member.poll_event()
     }
 
+    /// Saves a purge that [`Device::poll_event`] has made, because that call cannot write a batch. Until then the member
+    /// sends nothing and may not power down. A timer is due meanwhile, in case the program makes no other call.
+    #[inline(always)]
+    fn save_purge(&mut self, now: Now) {
+        if S::LIMITS.events > 0 {
+            self.persist(now);
+        }
+    }
+
     /// Frees the slots of deleted keys before an input, even if their events are still queued. The input can end the
     /// convergence that allows the purge, and a board whose store is full of tombstones would never converge again.
     ///
@@ -538,10 +547,12 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         is_over && !self.has_failed()
     }
 
-    /// Whether this node's changes are in its flash and on the members in `stay_on`, which may be empty. See
-    /// [`Member::may_power_down`].
+    /// Whether this node's state is in its flash, and its changes are on the members in `stay_on`, which may be empty.
+    /// See [`Member::may_power_down`].
     #[must_use]
     pub fn may_power_down(&mut self, now: Now, stay_on: &[&str]) -> bool {
+        self.save_purge(now);
+
         let is_over = self.member.may_power_down(now, stay_on);
         self.power_down_wait.observe(self.member, now.at, is_over);
         is_over && !self.has_failed()
@@ -563,6 +574,8 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// [`Seal::OVERHEAD_MAX`], messages may stay pending, which [`Stats::sink_full`](rumormill_core::Stats) counts.
     #[inline(never)]
     pub fn poll(&mut self, now: Now, datagram: &mut [u8]) -> Option<(NodeIndex, usize)> {
+        self.save_purge(now);
+
         let to = self.member.next_peer()?;
         if self.has_failed() {
             return None;

@@ -223,8 +223,12 @@ impl<S: Storage> Journal<S> {
         self.progress.save_at = Some(now);
     }
 
-    /// Makes the next batch due immediately if any state is waiting for it.
+    /// Makes the next batch due immediately if any state or any purge is waiting for it.
     pub(crate) fn flush(&mut self, now: Instant) {
+        let has_unwritten_purges = self.purged.len() > self.purged_in_flight;
+        if has_unwritten_purges {
+            self.progress.save_at.get_or_insert(now);
+        }
         self.progress.save_at = self.progress.save_at.map(|at| at.min(now));
     }
 
@@ -365,6 +369,10 @@ impl<S: Storage> Journal<S> {
     /// Records that a tombstone is being purged while the log still contains it or an older entry of its key. Without
     /// this record, recovery could exceed the key capacity. Returns false if the buffer is full; the caller must then
     /// keep the tombstone for now.
+    ///
+    /// The record normally waits for the next batch. On a node that saves before sending, it makes that batch due.
+    /// Such a node often loses power, and would start with tombstones whose slots its peers have given to new keys. It
+    /// could then neither store those keys, nor converge in order to purge again.
     pub fn log_purge(&mut self, tombstone: &Entry<'_>) -> bool {
         self.log_purges([*tombstone].into_iter())
     }
@@ -378,6 +386,11 @@ impl<S: Storage> Journal<S> {
                 self.purged.truncate(len_before);
                 return false;
             }
+        }
+
+        if self.saves_before_sending {
+            // A purge can happen in a call that does not know the time, so the deadline is the earliest possible one.
+            self.flush(Instant::ZERO);
         }
         true
     }

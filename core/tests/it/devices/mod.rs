@@ -1,5 +1,6 @@
 //! Nodes with fixed storage, on a radio.
 
+mod deletions;
 pub(crate) mod layouts;
 mod parts;
 mod radio;
@@ -7,3 +8,11 @@ mod restarts;
 mod sizes;
 mod storages;
 mod waits;
+
+use rumormill_core::fixed_storage;
+use rumormill_core::storage::Tiny;
+
+fixed_storage! {
+    /// `Tiny` with the buffers that a disk needs.
+    struct Durable { staged_bytes: 256, held_replies: 1, ..Tiny::LIMITS }
+}
