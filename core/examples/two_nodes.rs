@@ -1,7 +1,7 @@
 //! A minimal driver loop for two nodes. It uses no sockets and no allocator, and simulated time jumps to the next timer.
 
 use rumormill_core::storage::Tiny;
-use rumormill_core::{Change, Config, Member, Now, Value};
+use rumormill_core::{Change, Config, Member, Now, SliceSink, Value};
 
 const IDS: [&str; 2] = ["gateway", "sensor"];
 const STAY_ON: &[&str] = &["gateway"];
@@ -46,10 +46,11 @@ fn step(one: &mut Member<Tiny>, other: &mut Member<Tiny>, now: &mut Now) {
 
 /// Stands in for the network. Returns whether there was a message.
 fn deliver(from: &mut Member<Tiny>, to: &mut Member<Tiny>, now: Now) -> bool {
-    let mut datagram = heapless::Vec::<u8, BYTES>::new();
+    let mut buffer = [0; BYTES];
+    let mut datagram = SliceSink::new(&mut buffer);
     let is_sent = from.poll_transmit(now, &mut datagram).expect("gossip fits into BYTES").is_some();
     if is_sent {
-        to.handle_gossip(now, &datagram).expect("the sender is a member");
+        to.handle_gossip(now, datagram.written()).expect("the sender is a member");
     }
     is_sent
 }

@@ -8,7 +8,7 @@
 //! | capacities, which fix the node's size | [`Tiny`](storage::Tiny), [`Small`](storage::Small) or your own [`fixed_storage!`]; on a server, `storage::Heap` (feature `alloc`) |
 //! | a monotonic clock | [`Now`] |
 //! | a number that grows with each start | [`Config::incarnation`] |
-//! | a buffer for one message | a [`Sink`], such as `heapless::Vec<u8, N>` of heapless 0.9 |
+//! | a buffer for one message | a [`Sink`], such as a [`SliceSink`] over a byte array |
 //! | the [event loop](#driving-a-node) | calls to a [`Member`] |
 //!
 //! For a board with flash and a radio, start with `rumormill-device`, which adds a log and encryption. A board that
@@ -19,7 +19,7 @@
 //!
 //! ```
 //! use rumormill_core::storage::Tiny;
-//! use rumormill_core::{Change, Config, Member, Now, Transmit, Value};
+//! use rumormill_core::{Change, Config, Member, Now, SliceSink, Transmit, Value};
 //!
 //! // A real program reads its clocks; this example advances time by hand.
 //! let mut now = Now::monotonic_ms(0);
@@ -32,13 +32,14 @@
 //!
 //! while !(ann.is_settled() && bob.is_settled()) {
 //!     // Deliver each node's messages to the other. A real program sends them over a network.
-//!     let mut line = heapless::Vec::<u8, 1_024>::new();
+//!     let mut buffer = [0; 1_024];
+//!     let mut line = SliceSink::new(&mut buffer);
 //!     while let Some(Transmit::Gossip(_)) = ann.poll_transmit(now, &mut line)? {
-//!         bob.handle_gossip(now, &line)?;
+//!         bob.handle_gossip(now, line.written())?;
 //!         line.clear();
 //!     }
 //!     while let Some(Transmit::Gossip(_)) = bob.poll_transmit(now, &mut line)? {
-//!         ann.handle_gossip(now, &line)?;
+//!         ann.handle_gossip(now, line.written())?;
 //!         line.clear();
 //!     }
 //!     // Then nothing happens until a timer is due.
@@ -111,7 +112,7 @@
 //! | a node | [`Member`], [`Node`], [`Config`] with [`Strategy`] and [`Workload`], [`Options`] |
 //! | its capacities | [`storage`]: [`Storage`](storage::Storage), [`Limits`](storage::Limits), [`fixed_storage!`] |
 //! | inputs | [`Now`], [`Instant`], [`Change`], [`Operation`], [`Value`] |
-//! | outputs | [`Sink`], [`Transmit`], [`NodeIndex`], [`Wakeup`], [`Timer`], [`Event`], `OwnedEvent`, [`Applied`], [`Ticket`], [`Receipt`], [`Bound`] |
+//! | outputs | [`Sink`], [`SliceSink`], [`Transmit`], [`NodeIndex`], [`Wakeup`], [`Timer`], [`Event`], `OwnedEvent`, [`Applied`], [`Ticket`], [`Receipt`], [`Bound`] |
 //! | the disk | [`Batch`], [`Recovery`], [`Recovered`] |
 //! | state and status | [`Store`] with [`BroadcastSet`], [`Counter`], [`LwwMap`] and [`Membership`]; [`Sum`], [`Stats`] with [`Skipped`], [`Standing`] of a member |
 //! | custom data types | [`data_type`]: [`Replicated`](data_type::Replicated), [`Requests`](data_type::Requests), [`With`](data_type::With) |
@@ -207,7 +208,7 @@ pub use node::{
     JoinError, Member, Node, Receipt, Recovered, Recovery, RecoveryError, Rejected, Ticket, Undone, UpdateError,
 };
 #[doc(inline)]
-pub use output::{Sink, SinkFull, Timer, Transmit, Wakeup};
+pub use output::{Sink, SinkFull, SliceSink, Timer, Transmit, Wakeup};
 #[doc(hidden)]
 pub use replicated::StoreBudget;
 #[doc(inline)]

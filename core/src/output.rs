@@ -20,6 +20,8 @@ impl core::fmt::Display for SinkFull {
 impl core::error::Error for SinkFull {}
 
 /// The caller's writer. A node writes one message at a time, in one or more pieces.
+///
+/// [`SliceSink`] and `heapless::Vec<u8, N>` of heapless 0.9 implement it, and with the feature `alloc` also `Vec<u8>`.
 pub trait Sink {
     /// Whether the sink exposes its spare capacity: see [`Sink::room`].
     const LENDS: bool = false;
@@ -38,6 +40,61 @@ pub trait Sink {
     /// # Errors
     /// The sink is full. The message is lost, and the caller must discard the part already written.
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull>;
+}
+
+/// A [`Sink`] that fills a byte slice from its start.
+///
+/// ```
+/// use rumormill_core::{Sink, SinkFull, SliceSink};
+///
+/// let mut buffer = [0; 8];
+/// let mut sink = SliceSink::new(&mut buffer);
+/// sink.put(b"hello")?;
+/// assert_eq!(sink.put(b"world"), Err(SinkFull));
+/// assert_eq!(sink.written(), b"hello");
+///
+/// sink.clear();
+/// sink.put(b"8 bytes!")?;
+/// assert_eq!(sink.written(), b"8 bytes!");
+/// # Ok::<(), SinkFull>(())
+/// ```
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct SliceSink<'b> {
+    bytes: &'b mut [u8],
+    len: usize,
+}
+
+impl<'b> SliceSink<'b> {
+    /// Creates an empty sink whose capacity is the length of `bytes`.
+    #[inline]
+    #[must_use]
+    pub const fn new(bytes: &'b mut [u8]) -> Self {
+        Self { bytes, len: 0 }
+    }
+
+    /// Returns the bytes that were written since the sink was created or cleared.
+    #[inline]
+    #[must_use]
+    pub fn written(&self) -> &[u8] {
+        self.bytes.get(..self.len).unwrap_or_default()
+    }
+
+    /// Empties the sink for the next message.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.len = 0;
+    }
+}
+
+impl Sink for SliceSink<'_> {
+    #[inline]
+    fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
+        let place = self.bytes.get_mut(self.len..).and_then(|rest| rest.get_mut(..bytes.len())).ok_or(SinkFull)?;
+        place.copy_from_slice(bytes);
+        self.len += bytes.len();
+        Ok(())
+    }
 }
 
 impl<const N: usize> Sink for heapless::Vec<u8, N> {

@@ -139,8 +139,7 @@ use rumormill_core::data_type::Application;
 use rumormill_core::id::NodeIndex;
 use rumormill_core::storage::{ID_BYTES_MAX, INCARNATION_MAX, Limits};
 use rumormill_core::{
-    Bound, Change, Config, Dot, Event, JoinError, Member, Node, Now, Rejected, Sink, SinkFull, Strategy, UpdateError,
-    Wakeup,
+    Bound, Change, Config, Dot, Event, JoinError, Member, Node, Now, Rejected, SliceSink, Strategy, UpdateError, Wakeup,
 };
 pub use rumormill_seal::Overheard;
 use rumormill_seal::{Seal, ShortTag};
@@ -582,9 +581,9 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         }
 
         let max_bytes = datagram.len().saturating_sub(self.seal.overhead(address(to))).min(BUFFER);
-        let mut message = SliceSink { bytes: &mut self.buffer, len: 0 };
+        let mut message = SliceSink::new(&mut self.buffer);
         let to = self.member.poll_compact(now, max_bytes, &mut message).ok()??;
-        let message_len = message.len;
+        let message_len = message.written().len();
 
         let datagram_len = self.seal.seal(address(to), self.buffer.get(..message_len)?, datagram).ok()?;
         Some((to, datagram_len))
@@ -636,7 +635,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
                 first_of_copy = None;
             }
 
-            let mut contents = SliceSink { bytes: self.buffer.get_mut(HEAD..).unwrap_or_default(), len: 0 };
+            let mut contents = SliceSink::new(self.buffer.get_mut(HEAD..).unwrap_or_default());
             let Some(batch) = self.member.poll_persist(now, &mut contents).map_err(|_| NotWritten::NoSpace)? else {
                 // An empty batch moves the log past the end of a page, so that the next start need not skip ahead.
                 let needs_padding = self.log.is_at_page_end() && self.log.has_space(BUFFER);
@@ -647,7 +646,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
                 self.member.request_batch(now);
                 continue;
             };
-            let len = contents.len;
+            let len = contents.written().len();
 
             if !is_copying && !self.log.has_space(HEAD + len) {
                 // The margin is used up. The copy will include the contents of this batch.
@@ -684,19 +683,4 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
 /// A member's radio address. Fixed storage has fewer than 65,536 members.
 fn address(member: NodeIndex) -> u16 {
     member.0 as u16
-}
-
-/// A sink that writes into a fixed buffer.
-struct SliceSink<'b> {
-    bytes: &'b mut [u8],
-    len: usize,
-}
-
-impl Sink for SliceSink<'_> {
-    fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
-        let place = self.bytes.get_mut(self.len..).and_then(|rest| rest.get_mut(..bytes.len())).ok_or(SinkFull)?;
-        place.copy_from_slice(bytes);
-        self.len += bytes.len();
-        Ok(())
-    }
 }

@@ -10,7 +10,7 @@ mod board;
 use core::mem::MaybeUninit;
 
 use rumormill_core::storage::Limits;
-use rumormill_core::{Change, Config, Node, Value, fixed_storage};
+use rumormill_core::{Change, Config, Node, SliceSink, Value, fixed_storage};
 
 use board::{Radio, host};
 
@@ -50,11 +50,11 @@ fn main() -> ! {
     let value = Value::Int((10 * address + starts).into());
     let Ok(_) = node.update(board::now(), Change::Broadcast(value)) else { host::fail("the set is full") };
 
-    let mut received = [0; DATAGRAM];
+    let mut datagram = [0; DATAGRAM];
     let mut values = 0;
     loop {
         let now = board::now();
-        if let Some([from, message @ ..]) = radio.receive(&mut received).and_then(|len| received.get(..len))
+        if let Some([from, message @ ..]) = radio.receive(&mut datagram).and_then(|len| datagram.get(..len))
             && let Some(from) = IDS.get(usize::from(*from))
         {
             // Malformed messages are ignored.
@@ -62,13 +62,14 @@ fn main() -> ! {
         }
         node.handle_timeout(now);
 
-        let mut datagram = heapless::Vec::<u8, DATAGRAM>::new();
         loop {
-            // The datagram is empty, so the address fits.
-            let _ = datagram.push(address);
-            let Ok(Some(to)) = node.poll_compact(now, DATAGRAM - 1, &mut datagram) else { break };
-            radio.send(to.0 as u8, &datagram);
-            datagram.clear();
+            let [from, message @ ..] = &mut datagram;
+            *from = address;
+            let mut message = SliceSink::new(message);
+            let Ok(Some(to)) = node.poll_compact(now, DATAGRAM - 1, &mut message) else { break };
+
+            let len = 1 + message.written().len();
+            radio.send(to.0 as u8, datagram.get(..len).unwrap_or_default());
         }
 
         if node.store().set.len() != values {
