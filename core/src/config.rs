@@ -92,7 +92,8 @@ pub struct Config {
     /// The maximum clock skew in milliseconds; 60,000 by default. A peer's timestamp that is further ahead of the local
     /// wall clock does not advance this node's clock. A client-supplied timestamp that is further ahead is rejected.
     pub max_clock_ahead_ms: u64,
-    /// Whether [`Member::poll_event`](crate::Member::poll_event) reports events; false by default.
+    /// Whether [`Member::poll_event`](crate::Member::poll_event) reports events; false by default. To receive every
+    /// deletion, also call [`Member::report_all_deletions`](crate::Member::report_all_deletions).
     pub events: bool,
     /// Whether this node persists its changes to disk; false by default. If set, a change is applied, acknowledged and
     /// gossiped only after the driver has confirmed that it is durable: see
@@ -139,6 +140,7 @@ pub struct Options {
     pub adaptive_interval: bool,
     /// Whether a tombstone is retained until its event has been polled; false by default. Otherwise a deletion produces
     /// no event if it reaches all members before the driver polls.
+    /// [`Member::report_all_deletions`](crate::Member::report_all_deletions) turns this on in a running node.
     pub tells_deletions: bool,
     /// Whether events report keys and values as stored; false by default. Raw events include the [reserved
     /// keys](crate::ReservedKey) that implement named counters and sets, and the expiry time of an

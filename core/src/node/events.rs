@@ -10,13 +10,22 @@ use crate::time::Now;
 /// # Events and shutdown
 impl<S: Application> Member<S> {
     /// The next event, if [`Config::events`](crate::Config::events) is on. To keep it, call `Event::to_owned`.
+    ///
+    /// A deletion can pass without any event, unless you have called [`Member::report_all_deletions`].
     pub fn poll_event(&mut self) -> Option<Event<'_>> {
         self.engine.poll_event()
     }
 
-    /// Turns on [`Options::tells_deletions`](crate::Options::tells_deletions). A queued deletion whose tombstone is
-    /// already purged is reported as [`Event::Lagged`].
-    #[doc(hidden)]
+    /// Makes [`Member::poll_event`] report every deletion, as [`Applied::Deleted`](crate::Applied::Deleted) or as
+    /// [`Event::Lagged`]. Call it once, directly after joining or recovering. It turns on
+    /// [`Options::tells_deletions`](crate::Options::tells_deletions).
+    ///
+    /// An event finds a deleted key through its tombstone. By default, the node purges the tombstone as soon as all
+    /// members have the deletion, which can be within the input that delivers it. No event is reported then.
+    ///
+    /// After this call, the node purges nothing while events are queued, unless the queue has overflowed. **Poll until
+    /// `None` after each input,** or deleted keys keep their slots and the store fills up. A queued deletion whose
+    /// tombstone was purged before this call is reported as [`Event::Lagged`].
     pub fn report_all_deletions(&mut self) {
         self.engine.report_all_deletions();
     }

@@ -1,11 +1,11 @@
 //! Deletions on nodes of the core alone.
 
-use rumormill_core::storage::Storage as _;
-use rumormill_core::{Change, Config, Node, Value};
+use rumormill_core::storage::{Storage as _, Tiny};
+use rumormill_core::{Applied, Change, Config, Event, Member, Node, Value};
 use rumormill_sim::{Cluster, Disk, Links, Seat};
 
 use super::Durable;
-use crate::support::reseed;
+use crate::support::{for_seeds, reseed, sample};
 
 const KEY: Value<'static> = Value::Text("valve");
 const MINUTE_MS: u64 = 60_000;
@@ -33,4 +33,62 @@ fn a_node_that_may_power_down_restarts_without_the_tombstones_that_it_has_purged
     pair.start(SENSOR, start);
 
     assert_eq!(tombstones(&pair), 0);
+}
+
+/// Nodes that poll their events after each input.
+struct Listeners {
+    cluster: Cluster<Member<Tiny>>,
+    /// How many deletions each node has reported.
+    deletions: Vec<usize>,
+}
+
+impl Listeners {
+    fn start(nodes: usize, loss: f64, seed: u64) -> Self {
+        let config = Config { events: true, max_message_bytes: 1_024, ..Config::default() };
+        let cluster = Cluster::new(nodes, Links { loss, ..Links::default() }, reseed(seed), |seat| {
+            let mut member = seat.member(config);
+            member.report_all_deletions();
+            member
+        });
+        Self { cluster, deletions: vec![0; nodes] }
+    }
+
+    /// Makes a change on the first node, and runs until the cluster is silent.
+    fn spread(&mut self, change: Change<'_>) {
+        self.cluster.with(0, |member, now| member.update(now, change)).unwrap();
+        self.poll_events(0);
+
+        let end_us = self.cluster.now_us() + 10 * MINUTE_MS * 1_000;
+        while let Some(at) = self.cluster.step(end_us) {
+            self.poll_events(at);
+        }
+    }
+
+    fn poll_events(&mut self, at: usize) {
+        self.cluster.with(at, |member, _| {
+            while let Some(event) = member.poll_event() {
+                if matches!(event, Event::Changed { change: Applied::Deleted { key: KEY }, .. }) {
+                    self.deletions[at] += 1;
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn a_node_that_reports_all_deletions_misses_none_and_still_purges() {
+    const DELETIONS: usize = 20;
+    for_seeds(sample(5), |seed| {
+        for (nodes, loss) in [(2, 0.0), (3, 0.0), (3, 0.2)] {
+            let mut listeners = Listeners::start(nodes, loss, seed);
+
+            for _ in 0..DELETIONS {
+                listeners.spread(Change::Write { key: KEY, value: Value::Text("open") });
+                listeners.spread(Change::Delete { key: KEY });
+            }
+
+            assert_eq!(listeners.deletions, vec![DELETIONS; nodes], "with loss {loss}");
+            assert!(listeners.cluster.nodes().all(|member| member.store().map.tombstones() == 0));
+        }
+    });
 }
