@@ -93,7 +93,7 @@
 //! it. No power cut loses durable data, and a failed write is repeated once, in the other bank.
 //!
 //! An area of [`area_bytes`] holds all tables in full. In a smaller one, [`Device::update`] starts to reject changes
-//! when the state reaches the margin.
+//! when the state reaches the margin. [`Device::free_flash_bytes`] reports how far away that is.
 //!
 //! A repeated incarnation would repeat the seal's nonces. If a power cut could explain damage to the log, the device
 //! therefore skips ahead and rewrites the log, and otherwise it refuses to start. It also skips ahead while the state is
@@ -528,6 +528,16 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         }
 
         self.member.poll_refusal()
+    }
+
+    /// Returns by how many bytes the state, with its pending changes, can grow until it reaches the margin of the flash.
+    /// While this is above 0, the flash rejects no change. It is 0 after a [failure](Device::has_failed). O(entries).
+    ///
+    /// Stored keys grow by a few bytes when they are overwritten, so stop creating keys before this reaches 0. The
+    /// free slots of the table are a separate limit: see [`LwwMap::room`](rumormill_core::LwwMap::room).
+    #[must_use]
+    pub fn free_flash_bytes(&self) -> usize {
+        if self.has_failed() { 0 } else { space::free_bytes::<S, F>(self.member, self.log.capacity(), BUFFER) }
     }
 
     /// Returns whether changes are waiting to be persisted; see [`Device::update`].

@@ -66,6 +66,11 @@ pub(crate) fn admits<S: Application, F: NorFlash>(
     copy_bytes::<S, F>(member) + required_free_bytes(member, change, margin) <= capacity
 }
 
+/// The bytes that the state leaves free in a bank of `capacity` bytes, before its `margin`. O(entries).
+pub(crate) fn free_bytes<S: Application, F: NorFlash>(member: &Member<S>, capacity: usize, margin: usize) -> usize {
+    capacity.saturating_sub(copy_bytes::<S, F>(member) + margin)
+}
+
 /// The space that the state must leave free for a change to be made. Deletions need the least, because they are the
 /// remedy for a full bank.
 fn required_free_bytes<S: Application>(member: &Member<S>, change: &Change<'_>, margin: usize) -> usize {

@@ -247,6 +247,63 @@ fn a_full_flash_rejects_new_keys_at_the_margin_and_then_overwrites_and_deletions
 }
 
 #[test]
+fn the_free_flash_reaches_0_before_a_write_is_rejected_and_returns_after_deletions() {
+    let mut fleet = fleet::<Wide>();
+    let free_at_start = fleet.device(0).free_flash_bytes();
+
+    let mut keys = 0;
+    while fleet.device(0).free_flash_bytes() > 0 {
+        update(&mut fleet, 0, write_text(keys, 0)).unwrap();
+        keys += 1;
+    }
+    // One more key is accepted if the state ends exactly at the margin.
+    let further_keys = fill(&mut fleet, 0, |number| write_text(keys + number, 0));
+    assert!(further_keys <= 1, "{further_keys} keys fit after the flash was reported as full");
+
+    for key in 0..keys + further_keys {
+        update(&mut fleet, 0, Change::Delete { key: text(key) }).unwrap();
+        fleet.radio.fall_silent(MINUTE_MS);
+    }
+    // The row's sequence number and the timestamps in the preamble have become longer.
+    assert!(free_at_start - fleet.device(0).free_flash_bytes() < 8);
+
+    fleet.flash[0].cut_after(Some(0));
+    update(&mut fleet, 0, write_text(0, 0)).unwrap_err();
+    assert_eq!(fleet.device(0).free_flash_bytes(), 0, "the flash has failed");
+}
+
+/// The guide's check before a new key.
+fn may_create_key(device: &Node<Wide, Flash, BUFFER>) -> bool {
+    const KEY_RESERVE: usize = Wide::LIMITS.keys / 2;
+    let map = &device.member().store().map;
+    let has_slots = map.room() > KEY_RESERVE;
+    let has_flash = device.free_flash_bytes() > 8 * map.len();
+    has_slots && has_flash
+}
+
+#[test]
+fn keys_that_pass_the_check_of_the_guide_stay_writable() {
+    let mut random = reseed(0);
+    let mut fleet = fleet::<Wide>();
+    let mut keys = 0;
+    while may_create_key(fleet.device(0)) {
+        update(&mut fleet, 0, write(keys, 1)).unwrap();
+        keys += 1;
+    }
+    assert!(keys < Wide::LIMITS.keys / 2, "the flash should be the limit");
+    fleet.radio.converge(10 * MINUTE_MS);
+
+    for turn in 0..4 * keys {
+        let key = next(&mut random) % keys;
+        update(&mut fleet, turn % BOARDS, write(key, 1_800 + turn)).unwrap();
+        fleet.radio.run_for_ms(50);
+    }
+
+    fleet.radio.converge(10 * MINUTE_MS);
+    assert!(fleet.radio.nodes().all(|board| !board.device.has_failed()));
+}
+
+#[test]
 fn a_status_can_lengthen_in_a_full_flash() {
     let mut fleet = fleet::<Wide>();
     let set = |key, status| Change::Write { key: text(key), value: Value::Text(status) };
