@@ -96,9 +96,9 @@
 //! when the state reaches the margin. [`Device::free_flash_bytes`] reports how far away that is.
 //!
 //! A repeated incarnation would repeat the seal's nonces. If a power cut could explain damage to the log, the device
-//! therefore skips ahead and rewrites the log, and otherwise it refuses to start. It also skips ahead while the state is
-//! in the margin. It cannot detect flash that was erased or restored from a copy. Three combined events can also repeat
-//! an incarnation: a start that skips ahead, a power cut during its rewrite, and then the loss of the rewritten bank.
+//! therefore skips ahead and rewrites the log, and otherwise it refuses to start. It cannot detect flash that was erased
+//! or restored from a copy. Three combined events can also repeat an incarnation: a start that skips ahead, a power cut
+//! during its rewrite, and then the loss of the rewritten bank.
 //!
 //! A device whose log has lost one of its own changes continues in a new epoch, which takes a row on every member, as a
 //! replacement does. Give [`Limits::rows`] twice as many rows as there are members.
@@ -308,10 +308,16 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
             power_down_wait: StallTimer::default(),
         };
 
+        // A copy that gains less than a quarter of the margin would be due again within a few starts. An empty state
+        // keeps out of the margin, because an area that needs the margin for it is too small.
+        let is_empty = device.member.replica().causality.rows.iter().all(|(_, row)| row.frontier == 0);
+        if !is_empty && device.free_flash_bytes() < BUFFER / 4 {
+            device.log.use_margin();
+        }
+
         // The new incarnation must be durable before the seal uses it.
         device.persist(now);
 
-        let is_empty = device.member.replica().causality.rows.iter().all(|(_, row)| row.frontier == 0);
         let is_area_too_small = is_empty && !device.log.has_space(BUFFER);
         if device.has_failed() || is_area_too_small { Err(StartError::Flash) } else { Ok(device) }
     }

@@ -81,8 +81,8 @@ pub(crate) struct Log<F> {
     mark: Mark,
     /// How often the state has to be copied, even if the active bank has space.
     copies_due: u8,
-    /// Whether the last copy left less than a buffer free. See [`Log::needs_copy`].
-    is_state_in_margin: bool,
+    /// Whether a copy would gain little or no space before the margin. See [`Log::needs_copy`].
+    uses_margin: bool,
     /// Whether nothing was ever written.
     is_blank: bool,
 }
@@ -98,7 +98,7 @@ impl<F: NorFlash> Log<F> {
             offset: 0,
             mark: Mark::default(),
             copies_due: 0,
-            is_state_in_margin: false,
+            uses_margin: false,
             is_blank: false,
         }
     }
@@ -124,7 +124,12 @@ impl<F: NorFlash> Log<F> {
     /// so the bank is used until a batch does not fit. In both cases, a bank that was left for lack of space has less
     /// than `buffer` bytes free, which is how [`Log::open`] recognizes that it may have had a successor.
     pub(crate) fn needs_copy(&self, buffer: usize) -> bool {
-        self.copies_due > 0 || (!self.has_space(buffer) && !self.is_state_in_margin)
+        self.copies_due > 0 || (!self.has_space(buffer) && !self.uses_margin)
+    }
+
+    /// Has the active bank used until a batch does not fit, because the recovered state is in or near the margin.
+    pub(crate) fn use_margin(&mut self) {
+        self.uses_margin = true;
     }
 
     /// Has the state copied to the other bank.
@@ -164,7 +169,7 @@ impl<F: NorFlash> Log<F> {
 
     /// Activates the current bank, which must contain all needed batches.
     pub(crate) fn complete(&mut self, buffer: usize) -> Result<(), NotWritten> {
-        self.is_state_in_margin = !self.has_space(buffer);
+        self.uses_margin = !self.has_space(buffer);
         self.activate(Mark::new(self.mark.count() + 1, self.bank_pages()))
     }
 

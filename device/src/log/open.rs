@@ -65,13 +65,18 @@ impl<F: NorFlash> Log<F> {
             // A moved bank is a whole skip behind its successor, so it must be rewritten before the device sends.
             let has_both_marks = own_mark.is_some() && other_mark.is_some_and(|mark| mark != Mark::moved(pages));
 
+            // A bank is left only within its margin, and a copy begins by erasing the other bank. An intact predecessor
+            // there thus rules out a successor.
+            let is_in_margin = end + Self::aligned(buffer_bytes) > (bank + 1) * size;
+            let may_have_successor = is_in_margin && !banks.has_intact_predecessor(bank);
+
             log.active = bank;
             log.bank = bank;
             log.offset = end - bank * size;
             log.mark = own_mark.or(other_mark).unwrap_or_default();
 
             // The log may have continued in a bank or a page that was lost.
-            let may_have_continued = !log.has_space(buffer_bytes) || log.is_at_page_end();
+            let may_have_continued = may_have_successor || log.is_at_page_end();
             (is_first_bank || has_both_marks) && !is_torn && !may_have_continued
         } else {
             log.is_blank = banks.is_blank(other_data)?;
@@ -132,6 +137,20 @@ impl<F: NorFlash> Banks<'_, F> {
             Ok(())
         })?;
         Ok(is_whole)
+    }
+
+    /// Whether the other bank has all batches up to the first one of `bank`. Its mark alone proves nothing, because a
+    /// mark can outlive the batches in an interrupted erase.
+    fn has_intact_predecessor(&mut self, bank: usize) -> bool {
+        let mut next_number = None;
+        let predecessor = self.read(1 - bank, &mut |number, _| {
+            next_number = Some(number.wrapping_add(1));
+            Ok(())
+        });
+
+        let Range { start, end } = self.batches(bank);
+        let first = self.reader.batch(start, end, &mut []);
+        predecessor.is_ok() && first.is_some_and(|first| Some(first.number) == next_number)
     }
 
     /// Like [`Banks::read`], for the active bank, which has at least one batch.

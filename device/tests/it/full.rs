@@ -206,8 +206,9 @@ fn a_full_flash_rejects_growth_and_leaves_a_margin_for_concurrent_changes() {
     assert_eq!(update(&mut fleet, 0, write_text(999, 0)), Ok(()), "deletions should free space");
 }
 
-/// Restarts a board whose log has reached the margin, so that it copies its state. Returns the free bytes after the copy.
+/// Restarts a board with a damaged mark, so that it copies its state to both banks. Returns the free bytes after a copy.
 fn measure_free_bytes(fleet: &mut Fleet<Wide>, at: usize) -> usize {
+    fleet.flash[at].damage(0);
     fleet.start(at);
     fleet.radio.run_for_ms(2_000);
     fleet.flash[at].bytes().iter().rev().take_while(|byte| **byte == 0xff).count()
@@ -343,6 +344,66 @@ fn a_full_flash_loses_no_write_to_a_power_cut_and_repeats_no_incarnation_after_l
         let map = &fleet.device(0).member().store().map;
         let (value, _) = map.get(text(0)).unwrap();
         assert!(map.len() == keys && [text(saved), text(saved + 1)].contains(&value), "turn {turn}");
+    }
+}
+
+#[test]
+fn a_sleeper_with_a_full_flash_erases_little_and_skips_no_incarnation() {
+    const SENSOR: usize = 1;
+    const WAKINGS: usize = 30;
+    // With a few keys less, the state ends just before the margin.
+    for spare_keys in 0..3 {
+        let keys = fill(&mut fleet(), 0, |key| write_text(key, 0)) - spare_keys;
+        let mut fleet = fleet::<Wide>();
+        for key in 0..keys {
+            update(&mut fleet, 0, write_text(key, 0)).unwrap();
+        }
+        fleet.radio.converge(10 * MINUTE_MS);
+        let erased_before = fleet.flash[SENSOR].erased_pages();
+        let incarnation_before = fleet.device(SENSOR).member().incarnation();
+
+        for _ in 0..WAKINGS {
+            fleet.wake(SENSOR).unwrap();
+            fleet.wait(SENSOR, MINUTE_MS);
+            fleet.work(SENSOR, &[Change::Add(1)]);
+            fleet.wait(SENSOR, MINUTE_MS);
+        }
+
+        let erased = fleet.flash[SENSOR].erased_pages() - erased_before;
+        println!("with {keys} keys, {WAKINGS} wakings erase {erased} pages");
+        assert!(erased <= WAKINGS / 3);
+        assert_eq!(fleet.device(0).member().store().counter.value(), WAKINGS as i128);
+        assert_eq!(fleet.device(SENSOR).member().incarnation(), incarnation_before + WAKINGS as u64);
+    }
+}
+
+#[test]
+fn a_full_flash_repeats_no_incarnation_after_an_interrupted_erase_and_the_loss_of_a_bank() {
+    let mut fleet = fleet::<Wide>();
+    fill(&mut fleet, 0, |key| write_text(key, 0));
+
+    // These starts fill the margins of both banks several times.
+    for start in 0..60 {
+        fleet.start(0);
+        let used = fleet.device(0).member().incarnation();
+
+        let active_start = fleet.flash[0].last_write().start / PAGE * PAGE;
+        let inactive_end = 2 * PAGE - active_start;
+
+        // An erase has spared the mark and the copy of the state, but not the batches at the end of the bank.
+        let mut bytes = fleet.flash[0].bytes();
+        let blank_from = inactive_end - BUFFER / 3;
+        bytes[blank_from..inactive_end].fill(0xff);
+        let has_lost_batches = bytes != fleet.flash[0].bytes();
+
+        // Such a bank is further behind than a skip reaches, so the start must skip and rewrite it.
+        let flash = Flash::of(bytes);
+        let next = fleet.saved(0, flash.clone()).member().incarnation();
+        assert_eq!(next > used + 1, has_lost_batches, "start {start}: {next} follows {used}");
+
+        let mut after_loss = flash.bytes();
+        after_loss[active_start..active_start + PAGE].fill(0xff);
+        assert!(fleet.saved(0, Flash::of(after_loss)).member().incarnation() > next, "start {start}");
     }
 }
 
