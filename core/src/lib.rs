@@ -11,6 +11,10 @@
 //! | a buffer for one message | a [`Sink`], such as a [`SliceSink`] over a byte array |
 //! | the [event loop](#driving-a-node) | calls to a [`Member`] |
 //!
+//! **The set is permanent.** [`Change::Broadcast`] adds a value that is never removed, so `Tiny` accepts 128 values in
+//! the cluster's lifetime. To broadcast without end, let each sender reuse a few keys of the map. The example
+//! `core/examples/stream` in the repository has a short file to copy for that.
+//!
 //! For a board with flash and a radio, start with `rumormill-device`, which adds a log and encryption. A board that
 //! sleeps needs [`Member::may_overwrite`] and [`Member::may_power_down`]. Turn off the default [features](#features) to
 //! save flash. `docs/guides/devices.md` in the repository is the guide.

@@ -7,6 +7,7 @@ mod radio;
 mod restarts;
 mod sizes;
 mod storages;
+mod stream;
 mod waits;
 
 use rumormill_core::fixed_storage;
