@@ -10,6 +10,7 @@ mod fleet;
 mod formats;
 mod full;
 mod power;
+mod purges;
 mod radio;
 mod reordering;
 mod same_bytes;

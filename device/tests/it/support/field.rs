@@ -28,13 +28,18 @@ pub(crate) struct Board<S: Application + 'static, F: NorFlash, const BUFFER: usi
     pub(crate) wait: Option<Wait<S, F, BUFFER>>,
     pub(crate) overheard: Option<Box<Overheard<24>>>,
     skips_sleepers: bool,
+    pub(crate) polls_events: bool,
     pub(crate) sent: usize,
     pub(crate) received: usize,
     nonces: Nonces,
 }
 
 impl<S: Application + 'static, F: NorFlash, const BUFFER: usize> Board<S, F, BUFFER> {
-    fn repeat_call(&mut self, now: Now) {
+    /// What the program does after each input.
+    pub(crate) fn end_input(&mut self, now: Now) {
+        if self.polls_events {
+            while self.device.poll_event().is_some() {}
+        }
         self.wait.take_if(|is_over| is_over(&mut self.device, now, STAY_ON));
     }
 
@@ -56,20 +61,20 @@ impl<S: Application + 'static, F: NorFlash, const BUFFER: usize> Machine for Boa
         self.received += 1;
         // After a start, a board cannot open short headers.
         let _ = self.device.receive(now, &mut line[..line.len() - 1].to_vec());
-        self.repeat_call(now);
+        self.end_input(now);
         Ok(())
     }
 
     fn overhear_line(&mut self, now: Now, to: usize, line: &[u8]) {
         if let Some(overheard) = &mut self.overheard {
             let _ = self.device.overhear(now, overheard, NodeIndex(to as u32), &mut line[..line.len() - 1].to_vec());
-            self.repeat_call(now);
+            self.end_input(now);
         }
     }
 
     fn handle_timeout(&mut self, now: Now) {
         self.device.handle_timeout(now);
-        self.repeat_call(now);
+        self.end_input(now);
     }
 
     fn poll_transmit(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit> {
@@ -116,6 +121,8 @@ pub(crate) struct Field<S: Application + 'static, F: NorFlash, const BUFFER: usi
     pub(crate) listed: usize,
     /// Whether boards start with a driver that drops the frames for sleeping peers.
     pub(crate) skips_sleepers: bool,
+    /// Whether boards start with a program that polls and discards its events after each input.
+    pub(crate) polls_events: bool,
     nonces: Nonces,
 }
 
@@ -125,7 +132,15 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
         let flash: Vec<_> = flash.collect();
         let mut radio = Cluster::vacant((0..flash.len()).map(|at| format!("s{at:02}")), links, reseed(seed));
         (0..flash.len()).for_each(|at| radio.set_clock(at, None));
-        Self { radio, listed: flash.len(), flash, config, skips_sleepers: false, nonces: Nonces::default() }
+        Self {
+            radio,
+            listed: flash.len(),
+            flash,
+            config,
+            skips_sleepers: false,
+            polls_events: false,
+            nonces: Nonces::default(),
+        }
     }
 
     /// Switches all boards off, and gives them firmware with other capacities. They keep their flash.
@@ -148,9 +163,17 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
             let (ids, config) = (seat.ids().take(self.listed), Config { seed: seat.seed, ..self.config });
             let (place, flash) = (Box::leak(Box::new(None)), self.flash[at].clone());
             let device = Device::open(place, config, seat.id, ids, SECRET, flash, FRAME_BYTES, seat.now)?;
-            let (skips_sleepers, nonces) = (self.skips_sleepers, self.nonces.clone());
-            let mut board = Board { device, wait, overheard: None, skips_sleepers, sent: 0, received: 0, nonces };
-            board.repeat_call(seat.now);
+            let mut board = Board {
+                device,
+                wait,
+                overheard: None,
+                skips_sleepers: self.skips_sleepers,
+                polls_events: self.polls_events,
+                sent: 0,
+                received: 0,
+                nonces: self.nonces.clone(),
+            };
+            board.end_input(seat.now);
             Ok(board)
         })
     }
@@ -184,7 +207,7 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
         self.radio.with(at, |board, now| {
             let made = board.device.update_all(now, changes);
             board.wait = Some(Node::may_power_down);
-            board.repeat_call(now);
+            board.end_input(now);
             made
         })
     }
