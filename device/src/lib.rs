@@ -117,7 +117,7 @@
 //! before, peers ignore the device, and its messages can be decrypted.**
 //!
 //! A new member gets an id that sorts after all others, so that no address changes. Restart each existing node with the
-//! longer list, and then start the new one. `docs/guides/devices.md` in the repository has both procedures.
+//! longer list, and then start the new one. `docs/guides/boards.md` in the repository has both procedures.
 //!
 //! # Features
 //!

@@ -1,4 +1,4 @@
-//! The procedures and figures of `docs/guides/devices.md`, for boards with flash on one shared channel.
+//! The procedures and figures of `docs/guides/boards.md`, for boards with flash on one shared channel.
 
 use rumormill_core::storage::{Limits, Storage as _};
 use rumormill_core::{Bound, Change, Config, RecoveryError, Undone, UpdateError, fixed_storage};

@@ -1,6 +1,6 @@
 //! A sensor that counts events and replicates each of them despite radio loss and power cuts.
 //!
-//! Apart from the board support, this is the whole program. See `docs/guides/devices.md`.
+//! Apart from the board support, this is the whole program. See `docs/guides/boards.md`.
 
 #![no_std]
 #![no_main]

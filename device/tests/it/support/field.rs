@@ -1,4 +1,4 @@
-//! Boards on a simulated radio, with the event loop of `docs/guides/devices.md`.
+//! Boards on a simulated radio, with the event loop of `docs/guides/boards.md`.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
