@@ -5,6 +5,9 @@ use std::collections::HashSet;
 use rumormill_seal::{CELL_BYTES, Cells, Seal, ShortTag, next_session};
 
 const SECRET: &[u8] = b"sixteen or more bytes";
+const MESSAGE: &[u8] = b"same";
+/// The encrypted message and its short tag, which end a datagram.
+const CIPHERTEXT_BYTES: usize = MESSAGE.len() + 8;
 
 /// SplitMix64, which makes runs reproducible.
 struct Rng(u64);
@@ -52,30 +55,49 @@ fn resets_reuse_no_nonce_and_accept_no_replay() {
     let resets = if rumormill_sim::seeds::is_full() { 1_000_000 } else { 4_000 };
     let mut flash = Flash { cells: [[0xff; CELL_BYTES]; 2], rng: Rng(7), has_power: true };
     let mut receiver = Seal::<ShortTag, 1>::new(SECRET, 2, 1).unwrap();
-    let (mut seen, mut sent, mut accepted) = (HashSet::new(), Vec::new(), 0_u64);
-    let (mut before, mut starts) = (0, 0);
+    let mut ciphertexts = HashSet::new();
+    let mut recorded = Vec::new();
+    let mut accepted = 0;
+    let mut last_session = 0;
+    let mut starts = 0;
+
     for reset in 0..resets {
         flash.has_power = true;
         let session = next_session(&mut flash);
+        // A node that has lost power does not get to use its number.
         let Some(session) = session.ok().filter(|_| flash.has_power) else { continue };
-        assert!(session > before, "reset {reset}");
-        (before, starts) = (session, starts + 1);
+        assert!(session > last_session, "reset {reset}");
+        last_session = session;
+        starts += 1;
+
         let mut sender = Seal::<ShortTag, 1>::new(SECRET, 1, session).unwrap();
-        // The message is constant, so a reused key and nonce would produce identical bytes.
-        for _ in 0..flash.rng.next() % 3 {
-            let mut datagram = [0; 40];
-            let len = sender.seal(2, b"same", &mut datagram).unwrap();
-            assert!(seen.insert(<[u8; 12]>::try_from(&datagram[len - 12..len]).unwrap()), "reset {reset}");
+        let messages = flash.rng.next() % 3;
+        for _ in 0..messages {
+            let mut buffer = [0; 40];
+            let len = sender.seal(2, MESSAGE, &mut buffer).unwrap();
+            let datagram = &mut buffer[..len];
+
+            // The message is constant, so a reused key and nonce would produce identical bytes.
+            let ciphertext = *datagram.last_chunk::<CIPHERTEXT_BYTES>().unwrap();
+            let is_new = ciphertexts.insert(ciphertext);
+            assert!(is_new, "reset {reset}");
+
             if reset % 64 == 0 {
-                sent.push((datagram, len));
+                recorded.push(datagram.to_vec());
             }
-            accepted += u64::from(receiver.open(&mut datagram[..len]).is_ok());
+            if receiver.open(datagram).is_ok() {
+                accepted += 1;
+            }
         }
     }
-    assert!(starts > resets / 2 && accepted == seen.len() as u64, "{starts} starts, {accepted} messages");
-    let known = receiver.session_of(1);
-    for (mut datagram, len) in sent {
-        assert!(receiver.open(&mut datagram[..len]).is_err());
+
+    // The power fails in a quarter of the writes.
+    assert!(starts > resets / 2, "{starts} starts");
+    assert_eq!(accepted, ciphertexts.len());
+
+    let known_session = receiver.session_of(1);
+    for mut datagram in recorded {
+        assert!(receiver.open(&mut datagram).is_err());
     }
-    assert_eq!(receiver.session_of(1), known);
+    assert_eq!(receiver.session_of(1), known_session);
 }
