@@ -24,7 +24,7 @@ fn fleet(boards: usize, loss: f64, seed: u64) -> Fleet {
     let config = Config { events: true, ..Config::default() };
     let mut fleet = Fleet::new((0..boards).map(|_| Flash::new(8)), config, links(loss), seed);
     fleet.radio.set_airtime(|_| 5_000);
-    (0..boards).for_each(|at| fleet.start(at));
+    fleet.start_all();
     fleet.radio.run_for_ms(2_000);
     fleet
 }
@@ -101,7 +101,8 @@ fn deletions_are_reported_by_key_and_free_their_slots_once_polled() {
     let mut copies = [Contents::new(), Contents::new()];
     let mut follow_all = |fleet: &mut Fleet| {
         for (at, copy) in copies.iter_mut().enumerate() {
-            assert!(!follow(fleet, at, copy));
+            let has_lagged = follow(fleet, at, copy);
+            assert!(!has_lagged);
             assert_eq!(fleet.radio.with(at, |board, _| board.device.poll_refusal()), None);
         }
         copies.each_ref().map(Contents::len)
@@ -135,7 +136,9 @@ fn deletions_before_the_first_poll_free_their_slots_and_are_reported_as_missed()
         update(&mut fleet, 0, Change::Delete { key: int(key) });
         fleet.radio.converge(MINUTE_MS);
     }
-    assert!(follow(&mut fleet, 1, &mut Contents::new()));
+
+    let has_lagged = follow(&mut fleet, 1, &mut Contents::new());
+    assert!(has_lagged);
 }
 
 #[test]
@@ -143,10 +146,13 @@ fn a_board_that_stops_polling_gives_the_slots_of_deleted_keys_to_new_ones() {
     for idle in 0..2 {
         let mut fleet = fleet(2, 0.0, 0);
         let attentive = 1 - idle;
-        assert!(!follow(&mut fleet, idle, &mut Contents::new()));
+        let has_lagged = follow(&mut fleet, idle, &mut Contents::new());
+        assert!(!has_lagged);
 
         // Too few events to overflow the queue, which would also free the slots.
-        (0..KEYS).for_each(|key| update(&mut fleet, 0, Change::Delete { key: int(key) }));
+        for key in 0..KEYS {
+            update(&mut fleet, 0, Change::Delete { key: int(key) });
+        }
         fleet.radio.converge(MINUTE_MS);
         fleet.radio.run_for_ms(MINUTE_MS);
         follow(&mut fleet, attentive, &mut Contents::new());
@@ -154,6 +160,8 @@ fn a_board_that_stops_polling_gives_the_slots_of_deleted_keys_to_new_ones() {
         update(&mut fleet, 0, write(KEYS, 1));
         fleet.radio.converge(MINUTE_MS);
         assert_eq!(read(fleet.device(1), KEYS), Some(Value::Int(1)), "board {idle} is idle");
-        assert!(follow(&mut fleet, idle, &mut Contents::new()), "board {idle} is idle");
+
+        let has_lagged = follow(&mut fleet, idle, &mut Contents::new());
+        assert!(has_lagged, "board {idle} is idle");
     }
 }

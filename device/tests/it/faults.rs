@@ -45,11 +45,25 @@ enum Phase {
     Idle,
 }
 
+/// A write, or with the value `None` a deletion.
+#[derive(Clone, Copy, Debug)]
+struct RecordedChange {
+    author: usize,
+    value: Option<Value<'static>>,
+}
+
+/// Where a bit flips.
+#[derive(Clone, Copy)]
+enum Target {
+    LastBatch,
+    Anywhere,
+}
+
 struct Trial<const WORD: usize> {
     field: Field<Sensor, Flash<WORD>, BUFFER>,
     phases: [Phase; BOARDS],
-    /// For each key, the author and the value of each change.
-    history: [Vec<(usize, Option<Value<'static>>)>; KEYS],
+    /// The changes of each key.
+    history: [Vec<RecordedChange>; KEYS],
     additions: i128,
     confirmed: Confirmed,
     power_cuts: [usize; BOARDS],
@@ -68,28 +82,38 @@ impl<const WORD: usize> Trial<WORD> {
     /// Checks that a board has nothing older than `least`.
     fn check(&self, device: &Node<Sensor, Flash<WORD>, BUFFER>, least: Confirmed, when: &str) {
         for (key, history) in self.history.iter().enumerate() {
-            let (found, allowed) = (read(device, key), &history[least.changes[key]..]);
+            let found = read(device, key);
+            let allowed = &history[least.changes[key]..];
             assert!(
-                allowed.iter().any(|(_, value)| *value == found),
+                allowed.iter().any(|change| change.value == found),
                 "{when}: key {key} is {found:?}, not in {allowed:?}"
             );
         }
+
         let count = device.member().store().counter.value();
         assert!((least.count..=self.additions).contains(&count), "{when}: {count} of {}", least.count);
     }
 
     /// Changes a random key, unless that could be concurrent with another change.
     fn work(&mut self, at: usize, known: Confirmed) {
-        let (key, value) = (self.below(KEYS), (self.below(3) > 0).then_some(int(self.additions as usize)));
-        let history = &mut self.history[key];
-        let is_ordered = history[known.changes[key] + 1..].iter().all(|(author, _)| *author == at);
-        if is_ordered {
-            history.push((at, value));
-            self.additions += 1;
+        let key = self.below(KEYS);
+        let is_write = self.below(3) > 0;
+        let value = is_write.then_some(int(self.additions as usize));
+
+        let unconfirmed = &self.history[key][known.changes[key] + 1..];
+        let is_ordered = unconfirmed.iter().all(|change| change.author == at);
+        if !is_ordered {
+            self.field.work(at, &[]);
+            self.phases[at] = Phase::Working(None);
+            return;
         }
+
+        self.history[key].push(RecordedChange { author: at, value });
+        self.additions += 1;
+
         let change = value.map_or(Change::Delete { key: int(key) }, |value| Change::Write { key: int(key), value });
-        self.field.work(at, &[change, Change::Add(1)][..2 * usize::from(is_ordered)]);
-        self.phases[at] = Phase::Working(is_ordered.then_some(key));
+        self.field.work(at, &[change, Change::Add(1)]);
+        self.phases[at] = Phase::Working(Some(key));
     }
 
     fn switch_off(&mut self, at: usize) {
@@ -99,12 +123,18 @@ impl<const WORD: usize> Trial<WORD> {
         self.phases[at] = Phase::Off;
     }
 
-    /// Flips a bit in the last batch, or anywhere.
-    fn flip_bit(&mut self, at: usize, is_in_last_batch: bool) {
+    /// Switches a board off, and flips a bit in its flash.
+    fn flip_bit(&mut self, at: usize, target: Target) {
         self.switch_off(at);
+
         let flash = self.field.flash[at].clone();
-        let range = if is_in_last_batch { flash.last_write() } else { 0..flash.bytes().len() };
-        flash.damage(range.start + self.below(range.len()));
+        let range = match target {
+            Target::LastBatch => flash.last_write(),
+            Target::Anywhere => 0..flash.bytes().len(),
+        };
+        let offset = self.below(range.len());
+        flash.damage(range.start + offset);
+
         self.flipped_bits += 1;
         self.is_damaged[at] = true;
     }
@@ -113,27 +143,26 @@ impl<const WORD: usize> Trial<WORD> {
     fn wake(&mut self, at: usize) {
         self.field.config.incarnation = self.replacements[at] << 32;
         let started = self.field.wake(at);
-        if started == Err(StartError::Recovery(RecoveryError::Damaged)) && std::mem::take(&mut self.is_damaged[at]) {
+
+        let needs_replacement = self.is_damaged[at] && started == Err(StartError::Recovery(RecoveryError::Damaged));
+        if needs_replacement {
             self.field.flash[at] = Flash::new(PAGES).with_ecc();
+            self.is_damaged[at] = false;
             self.replacements[at] += 1;
             return self.wake(at);
         }
+
         assert!(started.is_ok() || self.field.flash[at].is_off(), "{started:?}");
-        self.is_damaged[at] &= started.is_err();
+        if started.is_ok() {
+            self.is_damaged[at] = false;
+        }
         self.phases[at] = Phase::Waking(self.confirmed);
     }
 
     /// Runs a board's program after an input.
     fn advance(&mut self, at: usize) {
         match self.phases[at] {
-            _ if self.field.flash[at].is_off() => {
-                self.switch_off(at);
-                // Further cuts often interrupt the repair of the log, most of all its first erase.
-                if self.below(4) > 0 {
-                    let calls = self.below(2) * self.below(8);
-                    self.field.flash[at].cut_after_calls(calls);
-                }
-            }
+            _ if self.field.flash[at].is_off() => self.handle_power_cut(at),
             Phase::Off | Phase::Idle => {}
             _ if self.field.radio.node(at).wait.is_some() => {}
             Phase::Waking(known) => {
@@ -143,22 +172,50 @@ impl<const WORD: usize> Trial<WORD> {
             }
             Phase::Working(key) => {
                 if let Some(key) = key {
-                    self.confirmed.changes[key] = self.history[key].len() - 1;
-                    self.confirmed.count += 1;
-                    let saved = self.field.saved(0, self.field.flash[0].copy());
-                    self.check(&saved, self.confirmed, "may_power_down, in the gateway's flash");
+                    self.confirm(key);
                 }
-                self.phases[at] = Phase::Idle;
-                match self.below(16) {
-                    // The gateway has all changes of this board, so the damage may lose none of them.
-                    kind @ 0..3 if at > 0 && self.flipped_bits + 1 < SPARE_ROWS => self.flip_bit(at, kind > 0),
-                    0..8 if at > 0 => self.switch_off(at),
-                    _ => {}
-                }
+                self.end_work(at);
             }
         }
     }
 
+    fn handle_power_cut(&mut self, at: usize) {
+        self.switch_off(at);
+
+        // Further cuts often interrupt the repair of the log, most of all its first erase.
+        let cuts_again = self.below(4) > 0;
+        if cuts_again {
+            let spares_first_call = self.below(2) == 1;
+            let calls = self.below(8);
+            self.field.flash[at].cut_after_calls(if spares_first_call { calls } else { 0 });
+        }
+    }
+
+    /// Records that `may_power_down` has confirmed the latest change of a key, which the gateway must have saved.
+    fn confirm(&mut self, key: usize) {
+        self.confirmed.changes[key] = self.history[key].len() - 1;
+        self.confirmed.count += 1;
+
+        let saved = self.field.saved(0, self.field.flash[0].copy());
+        self.check(&saved, self.confirmed, "may_power_down, in the gateway's flash");
+    }
+
+    /// Lets a sensor stay on, or switches it off, sometimes with a flipped bit.
+    fn end_work(&mut self, at: usize) {
+        self.phases[at] = Phase::Idle;
+
+        // The gateway has all changes of this board, so the damage may lose none of them.
+        let is_sensor = at > 0;
+        let may_flip = is_sensor && self.flipped_bits + 1 < SPARE_ROWS;
+        match self.below(16) {
+            0 if may_flip => self.flip_bit(at, Target::Anywhere),
+            1 | 2 if may_flip => self.flip_bit(at, Target::LastBatch),
+            0..8 if is_sensor => self.switch_off(at),
+            _ => {}
+        }
+    }
+
+    /// Draws a board's fault or change for this tick.
     fn disturb(&mut self, at: usize) {
         let flash = self.field.flash[at].clone();
         match (self.phases[at], self.below(100)) {
@@ -177,7 +234,9 @@ impl<const WORD: usize> Trial<WORD> {
         self.field.wait(at, 10 * MINUTE_MS);
         self.field.work(at, &[Change::Add(1)]);
         self.field.wait(at, 10 * MINUTE_MS);
-        (self.additions, self.confirmed.count) = (self.additions + 1, self.confirmed.count + 1);
+
+        self.additions += 1;
+        self.confirmed.count += 1;
         self.field.radio.converge(10 * MINUTE_MS);
     }
 
@@ -188,10 +247,15 @@ impl<const WORD: usize> Trial<WORD> {
             self.wake(at);
         }
         self.field.radio.converge(10 * MINUTE_MS);
-        (0..BOARDS).rev().for_each(|at| self.add(at));
+
+        // A board takes its row with its first change.
+        for at in (0..BOARDS).rev() {
+            self.add(at);
+        }
+
         while self.field.device(0).member().stats().rows < Sensor::LIMITS.rows as u64 {
             assert!(self.flipped_bits < 100, "a flipped bit should take a row");
-            self.flip_bit(0, true);
+            self.flip_bit(0, Target::LastBatch);
             self.wake(0);
             self.field.radio.converge(10 * MINUTE_MS);
             self.add(0);
@@ -204,7 +268,7 @@ impl<const WORD: usize> Trial<WORD> {
         let mut trial = Self {
             field: Field::new((0..BOARDS).map(|_| Flash::new(PAGES).with_ecc()), Config::default(), links, seed),
             phases: [Phase::Off; BOARDS],
-            history: std::array::from_fn(|_| vec![(0, None)]),
+            history: std::array::from_fn(|_| vec![RecordedChange { author: 0, value: None }]),
             additions: 0,
             confirmed: Confirmed::default(),
             power_cuts: [0; BOARDS],
@@ -213,17 +277,24 @@ impl<const WORD: usize> Trial<WORD> {
             replacements: [0; BOARDS],
             random: reseed(seed),
         };
+
         while trial.confirmed.count < 40 || trial.power_cuts.contains(&0) {
             let until_us = trial.field.radio.now_us() + TICK_US;
             assert!(until_us < 20_000 * TICK_US, "the waits should end: {:?}", trial.confirmed);
-            (0..BOARDS).for_each(|at| trial.disturb(at));
+
+            for at in 0..BOARDS {
+                trial.disturb(at);
+            }
             while let Some(at) = trial.field.radio.step(until_us) {
                 trial.advance(at);
             }
             trial.field.radio.run_until(until_us);
         }
         trial.use_up_rows();
-        trial.field.radio.nodes().for_each(|board| trial.check(&board.device, trial.confirmed, "at the end"));
+
+        for board in trial.field.radio.nodes() {
+            trial.check(&board.device, trial.confirmed, "at the end");
+        }
     }
 }
 

@@ -23,11 +23,19 @@ const START: Now = Now::monotonic_ms(0);
 /// By this time, a board has stopped waiting for its peer.
 const LATER: Now = Now::monotonic_ms(60_000);
 const DAMAGED: StartError = StartError::Recovery(RecoveryError::Damaged);
-/// Four pages, after version 0.1.6 has started 20 times and added 1 each time.
+/// Four pages, after version 0.1.6 has added 1 in each of its starts.
 const RELEASED: &[u8] = include_bytes!("flash-0.1.6.bin");
+const RELEASED_STARTS: u64 = 20;
 
 fn open<F: NorFlash>(flash: F, place: &mut Option<Node<Meter>>) -> Result<Board<'_, F>, StartError> {
     Board::open(place, config(), "meter", IDS, SECRET, flash, 222, START)
+}
+
+/// Writes a batch for each addition.
+fn add_one_by_one<F: NorFlash>(board: &mut Board<'_, F>, additions: usize) {
+    for _ in 0..additions {
+        board.update_all(LATER, &[Change::Add(1)]).unwrap();
+    }
 }
 
 /// Starts with the constructor that refuses less, and adds to the counter. Returns the incarnation and the count.
@@ -35,7 +43,7 @@ fn run(flash: &Flash, additions: usize) -> Result<(u64, i128), StartError> {
     let mut place = None;
     #[expect(deprecated, reason = "released programs call it")]
     let mut board = Board::new(&mut place, config(), "meter", IDS, SECRET, flash.clone(), 222, START)?;
-    (0..additions).for_each(|_| board.update_all(LATER, &[Change::Add(1)]).unwrap());
+    add_one_by_one(&mut board, additions);
     Ok((board.member().incarnation(), board.member().store().counter.value()))
 }
 
@@ -49,11 +57,13 @@ fn never_repeats(damage: impl Fn(&Flash, usize) -> Vec<Flash>, lost_max: i128) {
             flash.cut_after(None);
         }
         let (used, count) = run(&flash, turn % 3).unwrap();
+
         for (case, copy) in damage(&flash, turn).iter().enumerate() {
             let before = copy.bytes();
             match run(copy, 0) {
                 Ok((next, kept)) => {
-                    assert!(next > used && count - kept <= lost_max, "turn {turn}, case {case}: {next}, {kept}");
+                    assert!(next > used, "turn {turn}, case {case}: incarnation {next} follows {used}");
+                    assert!(count - kept <= lost_max, "turn {turn}, case {case}: {kept} of {count} additions");
                 }
                 Err(_) => assert!(copy.bytes() == before, "turn {turn}, case {case}: a refusal should write nothing"),
             }
@@ -65,13 +75,20 @@ fn never_repeats(damage: impl Fn(&Flash, usize) -> Vec<Flash>, lost_max: i128) {
 fn a_bad_bit_or_word_repeats_no_incarnation_and_loses_at_most_the_last_batch() {
     for damage in [Flash::damage, Flash::fail_ecc] {
         let copies = |flash: &Flash, turn| {
-            let last = flash
-                .bytes()
-                .chunks(3 * PAGE)
-                .map(|bank| bank.iter().rposition(|byte| *byte != 0xff).unwrap_or(0))
-                .collect::<Vec<_>>();
-            let places = (turn * 4..6 * PAGE).step_by(157).chain([0, last[0], 3 * PAGE, 3 * PAGE + last[1]]);
-            places.map(|at| (flash.copy(), at)).inspect(|(copy, at)| damage(copy, *at)).map(|(copy, _)| copy).collect()
+            // The mark and the last written byte of each bank, and a sample that moves with each turn.
+            let mut places: Vec<_> = (turn * 4..6 * PAGE).step_by(157).collect();
+            for (bank, bytes) in flash.bytes().chunks(3 * PAGE).enumerate() {
+                let last_written = bytes.iter().rposition(|byte| *byte != 0xff).unwrap_or(0);
+                places.extend([bank * 3 * PAGE, bank * 3 * PAGE + last_written]);
+            }
+
+            let mut copies = Vec::new();
+            for at in places {
+                let copy = flash.copy();
+                damage(&copy, at);
+                copies.push(copy);
+            }
+            copies
         };
         never_repeats(copies, 1);
     }
@@ -80,20 +97,28 @@ fn a_bad_bit_or_word_repeats_no_incarnation_and_loses_at_most_the_last_batch() {
 #[test]
 fn a_lost_page_or_bank_repeats_no_incarnation() {
     let copies = |flash: &Flash, _| {
-        let spans = (0..6).map(|page| page..page + 1).chain([0..3, 3..6]);
-        let filled = spans.flat_map(|pages| {
-            [0, 0xff].map(|byte| {
+        let single_pages = (0..6).map(|page| page..page + 1);
+        let banks = [0..3, 3..6];
+
+        let mut copies = Vec::new();
+        for pages in single_pages.chain(banks) {
+            for filler in [0, 0xff] {
                 let mut bytes = flash.bytes();
-                bytes[pages.start * PAGE..pages.end * PAGE].fill(byte);
-                bytes
-            })
-        });
-        // Blank flash is a new board.
-        filled.filter(|bytes| bytes.iter().any(|byte| *byte != 0xff)).map(Flash::of).collect()
+                bytes[pages.start * PAGE..pages.end * PAGE].fill(filler);
+
+                // Blank flash is a new board.
+                let is_blank = bytes.iter().all(|byte| *byte == 0xff);
+                if !is_blank {
+                    copies.push(Flash::of(bytes));
+                }
+            }
+        }
+        copies
     };
     never_repeats(copies, i128::MAX);
 }
 
+/// Returns a chip that has these bytes, cut off or extended with blank pages.
 fn resized(bytes: &[u8], pages: usize) -> Flash {
     Flash::of(bytes.iter().copied().chain(std::iter::repeat(0xff)).take(pages * PAGE).collect())
 }
@@ -113,8 +138,13 @@ fn a_resized_or_moved_area_is_refused() {
 #[test]
 fn a_released_log_opens_whole_and_repeats_no_incarnation_after_a_resize() {
     let flash = Flash::of(RELEASED.into());
-    (21..80).for_each(|start| assert_eq!(run(&flash, 1), Ok((start, start.into()))));
-    assert!(run(&resized(RELEASED, 2), 0).unwrap().0 > 20);
+    for start in RELEASED_STARTS + 1..80 {
+        assert_eq!(run(&flash, 1), Ok((start, start.into())));
+    }
+
+    // This log does not record the size of its area.
+    let (incarnation, _) = run(&resized(RELEASED, 2), 0).unwrap();
+    assert!(incarnation > RELEASED_STARTS);
     assert_eq!(run(&resized(RELEASED, 8), 0), Err(DAMAGED));
 }
 
@@ -137,13 +167,17 @@ fn an_enlarged_log_keeps_its_data_and_repeats_no_incarnation_despite_power_cuts(
     let old = Flash::new(2);
     for turn in 0..if is_full() { 60 } else { 10 } {
         let (used, count) = run(&old, 1).unwrap();
+        // The first page of the previous area, and the pages of the new one.
         let (first, pages) = [(0, 4), (2, 4), (1, 6), (4, 6), (0, 5)][turn % 5];
+
         for (first_cut, second_cut) in (0..24).flat_map(|calls| [0, 1, 3, 99].map(|more| (calls, more))) {
             let (flash, previous) = surrounded(&old.bytes(), first, pages);
             let mut used = used;
             for calls in [first_cut, second_cut] {
                 flash.cut_after_calls(calls);
-                used = run_enlarged(&flash, &previous, 0).map_or(used, |(next, _)| next.max(used));
+                if let Ok((incarnation, _)) = run_enlarged(&flash, &previous, 0) {
+                    used = used.max(incarnation);
+                }
                 flash.cut_after(None);
             }
 
@@ -176,7 +210,7 @@ fn a_bank_that_is_lost_after_an_interrupted_enlargement_repeats_no_incarnation()
 
 #[test]
 fn a_released_log_is_enlarged_only_once_and_a_new_board_not_at_all() {
-    for ((flash, previous), count) in [(surrounded(RELEASED, 4, 8), 20), ((Flash::new(8), 0..2_048), 0)] {
+    for ((flash, previous), count) in [(surrounded(RELEASED, 4, 8), RELEASED_STARTS), ((Flash::new(8), 0..2_048), 0)] {
         let (first, _) = run_enlarged(&flash, &previous, 0).unwrap();
         assert!(first > count);
         for start in 1..100 {
@@ -203,30 +237,47 @@ fn the_firmware_is_refused_and_a_partition_leaves_it_alone() {
     let firmware: Vec<_> = (0..3 * PAGE).map(|at| (at % 251) as u8).collect();
     let chip = resized(&firmware, 8);
     assert_eq!(open(chip.clone(), &mut None).unwrap_err(), StartError::OtherData);
+
     let upper_half = Flash::of([vec![0xff; 4 * PAGE], firmware.clone(), vec![0xff; PAGE]].concat());
     assert_eq!(count(upper_half), Err(StartError::OtherData));
+
+    // The first range is not aligned to pages, and the second exceeds the chip.
     for range in [1..1_024, 2_048..8_192] {
         assert!(Partition::new(chip.clone(), range).is_err());
     }
+
     for start in 1..100 {
         let partition = Partition::new(chip.clone(), 1_536..3_584).unwrap();
         assert_eq!(open(partition, &mut None).unwrap().member().incarnation(), start);
     }
-    assert!(chip.bytes().starts_with(&firmware) && chip.bytes().ends_with(&[0xff; PAGE]));
+    assert!(chip.bytes().starts_with(&firmware));
+    assert!(chip.bytes().ends_with(&[0xff; PAGE]));
+
     assert!(run(&resized(&firmware, 8), 1).is_ok(), "the released constructor should still take any area");
 }
 
 #[test]
 fn a_board_starts_after_power_cuts_have_torn_ecc_words() {
-    for (additions, first, second) in (1..150).flat_map(|bytes| [(0, bytes, bytes * 7 % 200), (7, bytes % 20, bytes)]) {
+    let check = |additions: i128, cuts: [usize; 2]| {
         let flash = Flash::new(4).with_ecc();
-        (0..additions).for_each(|_| _ = run(&flash, 1).unwrap());
-        for bytes in [first, second] {
+        for _ in 0..additions {
+            run(&flash, 1).unwrap();
+        }
+
+        for bytes in cuts {
             flash.cut_after(Some(bytes));
             let _ = open(flash.clone(), &mut None);
         }
         flash.cut_after(None);
-        assert_eq!(count(flash), Ok(additions), "cuts after {first} and {second} bytes");
+
+        assert_eq!(count(flash), Ok(additions), "cuts after {cuts:?} bytes");
+    };
+
+    for bytes in 1..150 {
+        // On a new board, the first cut moves through the first start. On a used one, it tears the short batch of a
+        // start, and the second cut moves through the repair.
+        check(0, [bytes, bytes * 7 % 200]);
+        check(7, [bytes % 20, bytes]);
     }
 }
 
@@ -234,7 +285,12 @@ fn a_board_starts_after_power_cuts_have_torn_ecc_words() {
 fn add_until_off(flash: &(impl NorFlash + Clone)) -> i128 {
     let mut place = None;
     let Ok(mut board) = open(flash.clone(), &mut place) else { return 0 };
-    (0..100).take_while(|_| board.update(LATER, Change::Add(1)).is_ok()).count() as i128
+
+    let mut saved = 0;
+    while saved < 100 && board.update(LATER, Change::Add(1)).is_ok() {
+        saved += 1;
+    }
+    saved
 }
 
 fn count(flash: impl NorFlash) -> Result<i128, StartError> {
@@ -248,12 +304,15 @@ fn a_board_has_its_changes_after_several_power_cuts_in_a_row() {
         let flash = Flash::new(2);
         flash.cut_after(Some(first));
         let saved = add_until_off(&flash);
+
         for later in [&[1][..], &[2], &[3], &[4], &[30, 1], &[30, 30, 2]] {
             let flash = flash.copy();
             for bytes in later {
                 flash.cut_after(Some(*bytes));
                 let _ = count(flash.clone());
             }
+
+            // The interrupted addition may have reached the flash.
             let found = count(flash.copy());
             assert!(found == Ok(saved) || found == Ok(saved + 1), "cuts after {first} and {later:?}: {found:?}");
         }
@@ -269,7 +328,9 @@ fn a_board_has_its_changes_after_a_failed_write_and_a_power_cut_during_the_retry
         flash.cut_after(Some(10_000 + case));
         flash.fail_after(calls);
         flash.cut_after_calls(calls + 1);
+
         let saved = add_until_off(&flash);
+
         let found = count(flash.copy());
         assert!(found == Ok(saved) || found == Ok(saved + 1), "after {calls} calls, case {case}: {found:?}");
     }
@@ -278,24 +339,33 @@ fn a_board_has_its_changes_after_a_failed_write_and_a_power_cut_during_the_retry
 #[test]
 fn a_board_carries_on_after_any_one_failed_write_or_erase() {
     for calls in 0..70 {
-        let (flash, mut place) = (Flash::new(4).with_ecc(), None);
+        let flash = Flash::new(4).with_ecc();
         flash.fail_after(calls);
+
+        let mut place = None;
         let mut board = open(flash.clone(), &mut place).unwrap();
-        (0..60).for_each(|_| board.update_all(LATER, &[Change::Add(1)]).unwrap());
+        add_one_by_one(&mut board, 60);
         board.handle_timeout(Now::monotonic_ms(120_000));
-        assert!(!board.has_failed() && board.poll(Now::monotonic_ms(120_000), &mut [0; 222]).is_some());
+
+        assert!(!board.has_failed());
+        assert!(board.poll(Now::monotonic_ms(120_000), &mut [0; 222]).is_some());
+        // The second start skips no incarnation.
         assert_eq!(run(&flash, 0), Ok((2, 60)), "after {calls} calls");
     }
 }
 
 #[test]
 fn a_start_reads_in_blocks() {
-    let (flash, mut place) = (PagedFlash::<4_096>::new(86), None);
+    let flash = PagedFlash::<4_096>::new(86);
+    let mut place = None;
     let mut board = open(flash.clone(), &mut place).unwrap();
-    (0..3_000).for_each(|_| board.update_all(LATER, &[Change::Add(1)]).unwrap());
+    add_one_by_one(&mut board, 3_000);
+
     let before = flash.reads();
     open(flash.clone(), &mut None).unwrap();
     let reads = flash.reads() - before;
+
+    // The active bank has 1,376 blocks of 128 bytes.
     println!("a start on 344 KiB makes {reads} reads");
     assert!(reads < 2_000);
 }

@@ -55,8 +55,10 @@ fn fleet<S: Application>() -> Fleet<S> {
 /// Restarts all boards, whose waits must end.
 fn restart<S: Application>(fleet: &mut Fleet<S>) {
     fleet.radio.set_airtime(|_| 5_000);
-    (0..BOARDS).for_each(|at| fleet.wake(at).unwrap());
-    (0..BOARDS).for_each(|at| fleet.wait(at, 10 * MINUTE_MS));
+    fleet.wake_all();
+    for at in 0..BOARDS {
+        fleet.wait(at, 10 * MINUTE_MS);
+    }
     fleet.radio.run_for_ms(2_000);
     fleet.radio.converge(10 * MINUTE_MS);
 }
@@ -79,7 +81,9 @@ fn fill(fleet: &mut Fleet<Wide>, at: usize, entry: impl Fn(usize) -> Change<'sta
 }
 
 fn count_on_all<S: Application>(fleet: &mut Fleet<S>) {
-    (0..BOARDS).for_each(|at| update(fleet, at, Change::Add(1)).unwrap());
+    for at in 0..BOARDS {
+        update(fleet, at, Change::Add(1)).unwrap();
+    }
     fleet.radio.converge(10 * MINUTE_MS);
 }
 
@@ -87,7 +91,9 @@ fn count_on_all<S: Application>(fleet: &mut Fleet<S>) {
 fn sleeping_sensors_that_fill_a_table_are_told_so_and_can_still_write() {
     for (bound, capacity, entry) in TABLES {
         let mut fleet = fleet::<Narrow>();
-        (1..BOARDS).for_each(|at| fleet.radio.crash(at));
+        for at in 1..BOARDS {
+            fleet.radio.crash(at);
+        }
         for turn in 0..capacity + BOARDS {
             let at = 1 + turn % (BOARDS - 1);
             fleet.wake(at).unwrap();
@@ -109,10 +115,16 @@ fn sleeping_sensors_that_fill_a_table_are_told_so_and_can_still_write() {
 fn a_race_for_the_last_slot_is_reported_and_larger_tables_end_the_wait() {
     for (bound, capacity, entry) in TABLES {
         let mut fleet = fleet::<Narrow>();
-        (1..capacity).for_each(|number| update(&mut fleet, 0, entry(number)).unwrap());
+        for number in 1..capacity {
+            update(&mut fleet, 0, entry(number)).unwrap();
+        }
         fleet.radio.converge(MINUTE_MS);
-        (0..2).for_each(|at| update(&mut fleet, at, entry(100 + at)).unwrap());
-        (2..BOARDS).for_each(|at| fleet.radio.crash(at));
+        for at in 0..2 {
+            update(&mut fleet, at, entry(100 + at)).unwrap();
+        }
+        for at in 2..BOARDS {
+            fleet.radio.crash(at);
+        }
 
         for _ in 0..2 {
             fleet.wake(1).unwrap();
@@ -134,14 +146,20 @@ fn a_replacement_without_a_spare_row_is_reported_and_more_rows_end_the_wait() {
     for replaced in [0, 1] {
         let mut fleet = fleet::<Narrow>();
         count_on_all(&mut fleet);
+
+        // The first replacement takes the spare row.
         fleet.config.incarnation = 1 << 32;
         fleet.flash[3] = Flash::new(2);
         fleet.wake(3).unwrap();
         fleet.wait(3, MINUTE_MS);
         count_on_all(&mut fleet);
-        (0..BOARDS).for_each(|at| assert_eq!(refusals(&mut fleet, at), []));
+        for at in 0..BOARDS {
+            assert_eq!(refusals(&mut fleet, at), []);
+        }
 
-        (2..BOARDS).for_each(|at| fleet.radio.crash(at));
+        for at in 2..BOARDS {
+            fleet.radio.crash(at);
+        }
         fleet.flash[replaced] = Flash::new(2);
         fleet.start(replaced);
         fleet.config.incarnation = 0;
@@ -153,7 +171,8 @@ fn a_replacement_without_a_spare_row_is_reported_and_more_rows_end_the_wait() {
         let mut fleet: Fleet<Wide> = fleet.reprogram();
         restart(&mut fleet);
         count_on_all(&mut fleet);
-        assert_eq!(fleet.device(replaced).member().store().counter.value(), 12);
+        // Each board has counted three times.
+        assert_eq!(fleet.device(replaced).member().store().counter.value(), 3 * BOARDS as i128);
     }
 }
 
@@ -174,9 +193,16 @@ fn a_sensor_that_is_out_of_range_does_not_blame_the_rows() {
 fn a_full_flash_rejects_growth_and_leaves_a_margin_for_concurrent_changes() {
     let alone = fill(&mut fleet(), 0, |key| write_text(key, 0));
     let mut fleet = fleet::<Wide>();
-    (0..alone - 2).for_each(|key| update(&mut fleet, 0, write_text(key, 0)).unwrap());
+    for key in 0..alone - 2 {
+        update(&mut fleet, 0, write_text(key, 0)).unwrap();
+    }
     fleet.radio.converge(10 * MINUTE_MS);
-    let concurrent: usize = (0..BOARDS).map(|at| fill(&mut fleet, at, |key| write_text(100 * (at + 1) + key, 0))).sum();
+
+    // No time passes here, so each board fills the same free space with its own keys.
+    let mut concurrent = 0;
+    for at in 0..BOARDS {
+        concurrent += fill(&mut fleet, at, |key| write_text(100 * (at + 1) + key, 0));
+    }
     assert!(concurrent >= BOARDS);
     fleet.radio.converge(10 * MINUTE_MS);
 
@@ -201,7 +227,9 @@ fn a_full_flash_rejects_growth_and_leaves_a_margin_for_concurrent_changes() {
     restart(&mut fleet);
     assert_eq!(fleet.device(3).member().store().map.len(), alone - 2 + concurrent);
 
-    (0..20).for_each(|key| update(&mut fleet, 0, Change::Delete { key: text(key) }).unwrap());
+    for key in 0..20 {
+        update(&mut fleet, 0, Change::Delete { key: text(key) }).unwrap();
+    }
     fleet.radio.run_for_ms(MINUTE_MS);
     assert_eq!(update(&mut fleet, 0, write_text(999, 0)), Ok(()), "deletions should free space");
 }
@@ -219,7 +247,9 @@ fn a_full_flash_rejects_new_keys_at_the_margin_and_then_overwrites_and_deletions
     /// One change, and what the estimate of a copy rounds up.
     const ROUNDING: usize = 64;
     let mut fleet = fleet::<Wide>();
-    (1..BOARDS).for_each(|at| fleet.radio.crash(at));
+    for at in 1..BOARDS {
+        fleet.radio.crash(at);
+    }
 
     let keys = fill(&mut fleet, 0, |key| write(key, 0));
     println!("{keys} integer keys fit");
@@ -310,7 +340,9 @@ fn a_status_can_lengthen_in_a_full_flash() {
     let set = |key, status| Change::Write { key: text(key), value: Value::Text(status) };
     let keys = fill(&mut fleet, 0, |key| set(key, "open"));
     for status in ["closed", "open", "closed"] {
-        (0..keys).for_each(|key| update(&mut fleet, 0, set(key, status)).unwrap());
+        for key in 0..keys {
+            update(&mut fleet, 0, set(key, status)).unwrap();
+        }
     }
     restart(&mut fleet);
 }
@@ -319,7 +351,9 @@ fn a_status_can_lengthen_in_a_full_flash() {
 fn a_full_flash_loses_no_write_to_a_power_cut_and_repeats_no_incarnation_after_losing_a_bank() {
     let mut random = reseed(0);
     let mut fleet = fleet::<Wide>();
-    (1..BOARDS).for_each(|at| fleet.radio.crash(at));
+    for at in 1..BOARDS {
+        fleet.radio.crash(at);
+    }
     let keys = fill(&mut fleet, 0, |key| write_text(key, 0));
     let flash = fleet.flash[0].clone();
 
@@ -429,9 +463,16 @@ fn changes_that_exceed_the_staging_buffer_get_an_error_that_names_it() {
 fn a_fleet_that_outgrows_its_flash_in_a_partition_recovers_in_a_larger_area() {
     let mut fleet = fleet::<Wide>();
     fleet.radio.partition(&[0, 1]);
-    let keys: usize = [0, 2].map(|at| fill(&mut fleet, at, |key| write_text(100 * at + key, 0))).iter().sum();
+    let mut keys = 0;
+    for at in [0, 2] {
+        keys += fill(&mut fleet, at, |key| write_text(100 * at + key, 0));
+    }
     fleet.radio.run_for_ms(MINUTE_MS);
-    (0..BOARDS).for_each(|at| _ = refusals(&mut fleet, at));
+
+    // The refusals of local changes are not the subject here.
+    for at in 0..BOARDS {
+        refusals(&mut fleet, at);
+    }
     fleet.radio.heal();
     fleet.radio.run_for_ms(5 * MINUTE_MS);
 
@@ -439,7 +480,7 @@ fn a_fleet_that_outgrows_its_flash_in_a_partition_recovers_in_a_larger_area() {
     assert!(matches!(refusals(&mut fleet, failed)[..], [Bound::Disk(_)]));
 
     // The board starts with what it had saved, and fails again when it receives the rest.
-    (0..BOARDS).for_each(|at| fleet.wake(at).unwrap());
+    fleet.wake_all();
     fleet.radio.run_for_ms(5 * MINUTE_MS);
     assert!((0..BOARDS).any(|at| fleet.device(at).has_failed()));
 
@@ -451,7 +492,9 @@ fn a_fleet_that_outgrows_its_flash_in_a_partition_recovers_in_a_larger_area() {
     restart(&mut fleet);
     update(&mut fleet, failed, write_text(999, 0)).unwrap();
     fleet.radio.converge(MINUTE_MS);
-    (0..BOARDS).for_each(|at| assert_eq!(fleet.device(at).member().store().map.len(), keys + 1));
+    for at in 0..BOARDS {
+        assert_eq!(fleet.device(at).member().store().map.len(), keys + 1);
+    }
 }
 
 /// The guide's step before `Device::open`.
@@ -484,7 +527,7 @@ fn an_addition_after_the_first_wait_survives_a_flipped_bit() {
     let mut fleet = fleet::<Wide>();
     update(&mut fleet, 1, Change::Add(1)).unwrap();
     fleet.radio.converge(MINUTE_MS);
-    fleet.flash[1].damage(fleet.flash[1].last_write().start);
+    fleet.flash[1].damage_last_write();
 
     fleet.wake(1).unwrap();
     fleet.wait(1, MINUTE_MS);

@@ -60,6 +60,11 @@ impl Node {
         }
     }
 
+    /// Whether a sensor has lost power during a write.
+    fn is_off(&self) -> bool {
+        matches!(self, Self::Sensor(_, flash) if flash.is_off())
+    }
+
     fn counted(&self) -> i128 {
         match self {
             Self::Sensor(device, _) => device.member().store().counter.value(),
@@ -68,6 +73,7 @@ impl Node {
     }
 }
 
+/// Appends a datagram in the form that the simulated network carries.
 fn put(datagram: &[u8], line: &mut Vec<u8>) {
     assert!(datagram.len() <= RADIO_BYTES);
     line.push(SEALED);
@@ -176,39 +182,54 @@ fn make_with_list(seat: Seat<'_>, flash: &[Flash], ids: &[&str]) -> Node {
 }
 
 fn separate_processes_from_sensors(cluster: &mut Cluster<Node>) {
-    for (process, sensor) in
-        (1..FIRST_SENSOR).flat_map(|process| (FIRST_SENSOR..8).map(move |sensor| (process, sensor)))
-    {
-        cluster.cuts_mut().add(process, sensor);
-        cluster.cuts_mut().add(sensor, process);
+    for process in 1..FIRST_SENSOR {
+        for sensor in FIRST_SENSOR..IDS.len() {
+            cluster.cuts_mut().add(process, sensor);
+            cluster.cuts_mut().add(sensor, process);
+        }
     }
 }
 
+/// A value that a node has broadcast, together with an addition of 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Attempt {
+    at: usize,
+    value: i64,
+}
+
+/// Makes changes on random nodes while sensors lose power, and checks that no value in flash is lost.
 fn survive(seed: u64) {
     let delay = Delay::Uniform { least_us: 1_000, most_us: 60_000 };
     let links = Links { delay, loss: 0.2, duplicates: 0.1, ..Links::default() };
     let mut cluster = Cluster::<Node>::vacant(IDS, links, reseed(seed));
     let flash: Vec<_> = (FIRST_SENSOR..IDS.len()).map(|_| Flash::new(16)).collect();
-    (0..IDS.len()).for_each(|at| cluster.start(at, |seat| make(seat, &flash)));
+    for at in 0..IDS.len() {
+        cluster.start(at, |seat| make(seat, &flash));
+    }
     separate_processes_from_sensors(&mut cluster);
-    let (mut random, mut tried, mut known, mut cuts) = (reseed(seed), Vec::new(), BTreeSet::new(), 0);
+
+    let mut random = reseed(seed);
+    let mut attempts = Vec::new();
+    let mut saved = BTreeSet::new();
+    let mut power_cuts = 0;
     for op in 0..60 {
         let at = next(&mut random) % IDS.len();
-        let value = i64::from(op) * 10 + at as i64;
-        let is_off =
-            |cluster: &Cluster<Node>, at: usize| matches!(cluster.node(at), Node::Sensor(_, flash) if flash.is_off());
-        if !is_off(&cluster, at) {
+        if !cluster.node(at).is_off() {
+            let value = i64::from(op) * 10 + at as i64;
             cluster.with(at, |node, now| node.update(now, Change::Broadcast(Value::Int(value))));
             cluster.with(at, |node, now| node.update(now, Change::Add(1)));
-            tried.push((at, value));
+            attempts.push(Attempt { at, value });
         }
         cluster.run_for_ms(next(&mut random) as u64 % 1_500);
+
         // A value that is visible on a sensor is in its flash and must survive.
-        known.extend(
-            tried
-                .iter()
-                .filter(|(at, value)| *at >= FIRST_SENSOR && !is_off(&cluster, *at) && cluster.node(*at).has(*value)),
-        );
+        for attempt in attempts.iter().filter(|attempt| attempt.at >= FIRST_SENSOR) {
+            let sensor = cluster.node(attempt.at);
+            if !sensor.is_off() && sensor.has(attempt.value) {
+                saved.insert(*attempt);
+            }
+        }
+
         if op % 3 == 0 {
             let flash = &flash[next(&mut random) % flash.len()];
             let bytes = 1 + next(&mut random) % 400;
@@ -216,31 +237,39 @@ fn survive(seed: u64) {
                 flash.cut_after(Some(bytes));
             }
         }
+
         for sensor in FIRST_SENSOR..IDS.len() {
-            if is_off(&cluster, sensor) {
+            if cluster.node(sensor).is_off() {
                 cluster.start(sensor, |seat| make(seat, &flash));
-                cuts += 1;
+                power_cuts += 1;
             }
         }
     }
-    flash.iter().for_each(|flash| flash.cut_after(None));
-    (FIRST_SENSOR..8).for_each(|sensor| cluster.start(sensor, |seat| make(seat, &flash)));
+
+    // After a last restart, the sensors have only what is in their flash.
+    for chip in &flash {
+        chip.cut_after(None);
+    }
+    for sensor in FIRST_SENSOR..IDS.len() {
+        cluster.start(sensor, |seat| make(seat, &flash));
+    }
     cluster.links_mut().loss = 0.0;
     cluster.converge(120_000);
     // Sensors and processes cannot reach each other, so agreement spreads through the gateway.
     cluster.fall_silent(60_000);
-    let first = cluster.node(0).state();
-    assert!(cluster.nodes().all(|node| node.state() == first && node.is_settled()), "seed {seed}");
-    assert!(cuts > 3 && known.len() > 10, "seed {seed}: {cuts} power cuts, {} values known", known.len());
-    let lost: Vec<_> = known.iter().filter(|(_, value)| !cluster.node(0).has(*value)).collect();
+
+    let gateway = cluster.node(0);
+    assert!(cluster.nodes().all(|node| node.state() == gateway.state() && node.is_settled()), "seed {seed}");
+    assert!(power_cuts > 3 && saved.len() > 10, "seed {seed}: {power_cuts} power cuts, {} values saved", saved.len());
+
+    let lost: Vec<_> = saved.iter().filter(|attempt| !gateway.has(attempt.value)).collect();
     assert!(lost.is_empty(), "seed {seed}: values stored in flash were lost: {lost:?}");
-    let counted = cluster.node(0).counted();
-    let of_processes = tried.iter().filter(|(at, _)| *at < FIRST_SENSOR).count();
-    assert!(
-        counted >= of_processes as i128 && counted <= tried.len() as i128,
-        "seed {seed}: {counted} of {}",
-        tried.len()
-    );
+
+    // Only a sensor can lose an addition, in a power cut before it is saved.
+    let counted = gateway.counted();
+    let of_processes = attempts.iter().filter(|attempt| attempt.at < FIRST_SENSOR).count();
+    let possible = of_processes as i128..=attempts.len() as i128;
+    assert!(possible.contains(&counted), "seed {seed}: {counted} of {}", attempts.len());
 }
 
 #[test]
@@ -253,12 +282,17 @@ fn a_sensor_is_added_beside_members_on_the_heap() {
     let mut cluster = Cluster::<Node>::vacant(IDS, Links::default(), reseed(0));
     let flash: Vec<_> = (FIRST_SENSOR..IDS.len()).map(|_| Flash::new(16)).collect();
     separate_processes_from_sensors(&mut cluster);
-    (0..7).for_each(|at| cluster.start(at, |seat| make_with_list(seat, &flash, &IDS[..7])));
+    for at in 0..7 {
+        cluster.start(at, |seat| make_with_list(seat, &flash, &IDS[..7]));
+    }
+
+    // Sensors, processes and the gateway get the longer list in a mixed order, and the new sensor starts last.
     for at in [3, 1, 4, 0, 5, 2, 6, 7] {
         cluster.start(at, |seat| make(seat, &flash));
         cluster.with(at, |node, now| node.update(now, Change::Add(1)));
         cluster.run_for_ms(5_000);
     }
     cluster.fall_silent(300_000);
+
     assert!(cluster.nodes().all(|node| node.counted() == 8 && node.is_settled()));
 }

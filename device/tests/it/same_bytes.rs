@@ -61,7 +61,7 @@ fn a_history_with_faults_a_full_flash_and_an_enlargement_writes_the_same_bytes()
     flash[0].fail_after(3);
     for start in 0..12 {
         match start {
-            1 | 10 => flash[1].damage(flash[1].last_write().start),
+            1 | 10 => flash[1].damage_last_write(),
             2 => flash[0].damage(0),
             8 => {
                 for chip in &mut flash {

@@ -42,9 +42,7 @@ fn start_fleet(events: Events, loss: f64, seed: u64) -> Fleet {
 }
 
 fn restart_all(fleet: &mut Fleet) {
-    for at in 0..BOARDS {
-        fleet.start(at);
-    }
+    fleet.start_all();
     fleet.radio.run_for_ms(5_000);
 }
 

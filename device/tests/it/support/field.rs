@@ -20,6 +20,8 @@ const STAY_ON: &[&str] = &["s00"];
 const SECRET: &[u8] = b"sixteen or more bytes";
 pub(crate) const MINUTE_MS: u64 = 60_000;
 const FRAME_BYTES: usize = 222;
+/// The flag in the first byte of a frame that has its session and sequence number in full.
+const FULL_HEADER: u8 = 0x20;
 
 /// A device with its event loop.
 pub(crate) struct Board<S: Application + 'static, F: NorFlash, const BUFFER: usize> {
@@ -40,7 +42,12 @@ impl<S: Application + 'static, F: NorFlash, const BUFFER: usize> Board<S, F, BUF
         if self.polls_events {
             while self.device.poll_event().is_some() {}
         }
-        self.wait.take_if(|is_over| is_over(&mut self.device, now, STAY_ON));
+
+        let Some(call) = self.wait else { return };
+        let is_over = call(&mut self.device, now, STAY_ON);
+        if is_over {
+            self.wait = None;
+        }
     }
 
     /// The guide's driver for a radio with a duty cycle.
@@ -84,11 +91,14 @@ impl<S: Application + 'static, F: NorFlash, const BUFFER: usize> Machine for Boa
         } else {
             self.device.poll(now, &mut frame)
         }?;
+
         // The first frame of a session to each peer has a full header: a flag, and then three varints.
-        if frame[0] & 0x20 != 0 {
+        if frame[0] & FULL_HEADER != 0 {
             let nonce = frame[1..].split_inclusive(|byte| *byte < 0x80).take(3).flatten().copied().collect();
-            assert!(self.nonces.borrow_mut().insert((to.0, nonce)), "a nonce is used twice");
+            let is_unused = self.nonces.borrow_mut().insert((to.0, nonce));
+            assert!(is_unused, "a nonce is used twice");
         }
+
         self.sent += 1;
         // The simulator would remove a final newline.
         line.extend(frame[..len].iter().chain(b"."));
@@ -131,7 +141,10 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
     pub(crate) fn new(flash: impl Iterator<Item = F>, config: Config, links: Links, seed: u64) -> Self {
         let flash: Vec<_> = flash.collect();
         let mut radio = Cluster::vacant((0..flash.len()).map(|at| format!("s{at:02}")), links, reseed(seed));
-        (0..flash.len()).for_each(|at| radio.set_clock(at, None));
+        for at in 0..flash.len() {
+            radio.set_clock(at, None);
+        }
+
         Self {
             radio,
             listed: flash.len(),
@@ -148,6 +161,20 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
         Field { nonces: self.nonces, ..Field::new(self.flash.into_iter(), Config::default(), links(0.0), 0) }
     }
 
+    /// Starts the listed boards, which stay on.
+    pub(crate) fn start_all(&mut self) {
+        for at in 0..self.listed {
+            self.start(at);
+        }
+    }
+
+    /// Starts the listed boards, which then wait until they may overwrite.
+    pub(crate) fn wake_all(&mut self) {
+        for at in 0..self.listed {
+            self.wake(at).unwrap();
+        }
+    }
+
     /// Starts a board that stays on.
     pub(crate) fn start(&mut self, at: usize) {
         self.boot(at, None).unwrap();
@@ -160,9 +187,13 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
 
     fn boot(&mut self, at: usize, wait: Option<Wait<S, F, BUFFER>>) -> Result<(), StartError> {
         self.radio.try_start(at, |seat| {
-            let (ids, config) = (seat.ids().take(self.listed), Config { seed: seat.seed, ..self.config });
-            let (place, flash) = (Box::leak(Box::new(None)), self.flash[at].clone());
+            let ids = seat.ids().take(self.listed);
+            let config = Config { seed: seat.seed, ..self.config };
+            let flash = self.flash[at].clone();
+            // A device keeps its node in static memory.
+            let place = Box::leak(Box::new(None));
             let device = Device::open(place, config, seat.id, ids, SECRET, flash, FRAME_BYTES, seat.now)?;
+
             let mut board = Board {
                 device,
                 wait,

@@ -41,35 +41,69 @@ struct Chip {
 impl Chip {
     /// Counts a write or erase, and returns whether it fails.
     fn take_failure(&mut self) -> bool {
-        let [fails, is_cut] = [&mut self.until_failure, &mut self.until_cut].map(|until| {
-            let calls = until.take();
-            *until = calls.and_then(|calls| calls.checked_sub(1));
-            calls == Some(0)
-        });
-        self.power = if is_cut { Some(0) } else { self.power };
+        let fails = count_down(&mut self.until_failure);
+        let is_cut = count_down(&mut self.until_cut);
+        if is_cut {
+            self.power = Some(0);
+        }
         fails || is_cut
     }
 
     /// Leaves each part of a page intact, erased, with some bits set, or with arbitrary bytes.
-    fn interrupt_erase(&mut self, Range { mut start, end }: Range<usize>, word: usize, mut random: u64) {
-        let first = start;
-        while start < end {
+    fn interrupt_erase(&mut self, page: Range<usize>, word: usize, mut random: u64) {
+        const REMAINS: [Remains; 5] =
+            [Remains::Intact, Remains::Intact, Remains::Erased, Remains::SomeBitsSet, Remains::Arbitrary];
+
+        let mut start = page.start;
+        while start < page.end {
             // The parts grow, so that a mark and the first batch often fare differently.
-            let words = 1 + next(&mut random) % (1 + (start - first) / word);
-            let part = start..end.min(start + words * word);
-            let (kept, added) = [(0xff, 0), (0xff, 0), (0xff, 0xff), (0xff, 0x81), (0, 0x7e)][next(&mut random) % 5];
-            start = part.end;
-            for at in part.filter(|_| added != 0) {
-                if added == 0xff {
-                    self.bytes[at] = 0xff;
-                    self.unreadable.remove(&at);
-                } else {
-                    self.bytes[at] = self.bytes[at] & kept | next(&mut random) as u8 & added;
-                    self.unreadable.extend(self.has_ecc.then_some(at - at % word));
+            let words = 1 + next(&mut random) % (1 + (start - page.start) / word);
+            let end = page.end.min(start + words * word);
+            let remains = REMAINS[next(&mut random) % REMAINS.len()];
+
+            for at in start..end {
+                match remains {
+                    Remains::Intact => {}
+                    Remains::Erased => {
+                        self.bytes[at] = 0xff;
+                        self.unreadable.remove(&at);
+                    }
+                    Remains::SomeBitsSet => {
+                        self.bytes[at] |= next(&mut random) as u8 & 0x81;
+                        self.tear_word(at - at % word);
+                    }
+                    Remains::Arbitrary => {
+                        self.bytes[at] = next(&mut random) as u8 & 0x7e;
+                        self.tear_word(at - at % word);
+                    }
                 }
             }
+            start = end;
         }
     }
+
+    /// With ECC, a word whose write or erase was interrupted cannot be read.
+    fn tear_word(&mut self, address: usize) {
+        if self.has_ecc {
+            self.unreadable.insert(address);
+        }
+    }
+}
+
+/// What an interrupted erase leaves of a part of its page.
+#[derive(Clone, Copy)]
+enum Remains {
+    Intact,
+    Erased,
+    SomeBitsSet,
+    Arbitrary,
+}
+
+/// Counts one call, and returns whether it is the one that the countdown was set for.
+fn count_down(remaining_calls: &mut Option<usize>) -> bool {
+    let is_due = *remaining_calls == Some(0);
+    *remaining_calls = remaining_calls.and_then(|calls| calls.checked_sub(1));
+    is_due
 }
 
 impl<const PAGE: usize, const WORD: usize> PagedFlash<PAGE, WORD> {
@@ -110,7 +144,8 @@ impl<const PAGE: usize, const WORD: usize> PagedFlash<PAGE, WORD> {
     /// Cuts the power after `bytes` more bytes. `None` restores it.
     pub(crate) fn cut_after(&self, bytes: Option<usize>) {
         let chip = &mut *self.0.borrow_mut();
-        (chip.power, chip.until_cut) = (bytes, None);
+        chip.power = bytes;
+        chip.until_cut = None;
     }
 
     /// Cuts the power halfway through a write or erase, after `calls` more.
@@ -121,6 +156,11 @@ impl<const PAGE: usize, const WORD: usize> PagedFlash<PAGE, WORD> {
     /// Flips one bit of a byte.
     pub(crate) fn damage(&self, at: usize) {
         self.0.borrow_mut().bytes[at] ^= 0x10;
+    }
+
+    /// Flips one bit of the last write, which is normally the last batch.
+    pub(crate) fn damage_last_write(&self) {
+        self.damage(self.last_write().start);
     }
 
     /// Makes the word with this byte unreadable.
@@ -188,14 +228,21 @@ impl<const PAGE: usize, const WORD: usize> NorFlash for PagedFlash<PAGE, WORD> {
         if self.is_off() {
             return Err(NorFlashErrorKind::Other);
         }
-        let (chip, page) = (&mut *self.0.borrow_mut(), from as usize..to as usize);
-        let power = chip.power.unwrap_or(0);
+
+        let chip = &mut *self.0.borrow_mut();
+        let page = from as usize..to as usize;
+        let power_before = chip.power.unwrap_or(0);
         chip.power = chip.power.map(|left| left.saturating_sub(PAGE / 32));
         chip.erased_pages += 1;
-        if chip.take_failure() || chip.power == Some(0) {
-            chip.interrupt_erase(page, WORD, reseed((chip.written << 20 | chip.erased_pages << 8 | power) as u64));
+
+        let fails = chip.take_failure();
+        if fails || chip.power == Some(0) {
+            // The chip's history selects the damage, so that each case differs and can be repeated.
+            let seed = chip.written << 20 | chip.erased_pages << 8 | power_before;
+            chip.interrupt_erase(page, WORD, reseed(seed as u64));
             return Err(NorFlashErrorKind::Other);
         }
+
         chip.unreadable.retain(|at| !page.contains(at));
         chip.bytes[page].fill(0xff);
         Ok(())
@@ -206,17 +253,24 @@ impl<const PAGE: usize, const WORD: usize> NorFlash for PagedFlash<PAGE, WORD> {
         if self.is_off() {
             return Err(NorFlashErrorKind::Other);
         }
+
         let from = offset as usize;
         let is_erased = self.0.borrow().bytes[from..][..bytes.len()].iter().all(|byte| *byte == 0xff);
         assert!(is_erased && self.is_readable(offset, bytes.len()), "a word was written twice without an erase");
+
         let chip = &mut *self.0.borrow_mut();
-        (chip.written, chip.last_write) = (chip.written + bytes.len(), from..from + bytes.len());
-        let power = chip.power.unwrap_or(usize::MAX);
-        let len = power.min(if chip.take_failure() { bytes.len() / 2 } else { bytes.len() });
+        chip.written += bytes.len();
+        chip.last_write = from..from + bytes.len();
+
+        // A failure writes half of the bytes, and a power cut as many as the power lasts for.
+        let power_before = chip.power.unwrap_or(usize::MAX);
+        let fails = chip.take_failure();
+        let len = power_before.min(if fails { bytes.len() / 2 } else { bytes.len() });
         chip.power = chip.power.map(|left| left.saturating_sub(len));
         chip.bytes[from..][..len].copy_from_slice(&bytes[..len]);
+
         if len < bytes.len() {
-            chip.unreadable.extend(chip.has_ecc.then_some((from + len) / WORD * WORD));
+            chip.tear_word((from + len) / WORD * WORD);
             return Err(NorFlashErrorKind::Other);
         }
         Ok(())
