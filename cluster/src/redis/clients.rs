@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::memory::pool::{Direction, Pool, Reservation};
 
 const SLOW_REQUEST: Duration = Duration::from_secs(5);
-/// The address of a connection that does not use TCP. Clients expect a port even if there is none.
+/// The local address of a connection that does not use TCP. Clients expect a port even if there is none.
 const NO_ADDRESS: &str = "?:0";
 
 /// The two ends of a TCP connection.
@@ -89,8 +89,10 @@ impl Profile {
         self.activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn remote_address(&self) -> String {
-        self.addresses.map_or_else(|| NO_ADDRESS.into(), |addresses| addresses.remote.to_string())
+    /// The address of the client with this id. A forwarded client, or one on a Unix socket, gets a made-up host name.
+    /// That has to be unique, because `CLIENT KILL` selects a connection by its address.
+    pub(super) fn remote_address(&self, id: u64) -> String {
+        self.addresses.map_or_else(|| format!("client-{id}:0"), |addresses| addresses.remote.to_string())
     }
 
     pub(super) fn local_address(&self) -> String {

@@ -92,7 +92,7 @@ pub(super) fn record_call(
     let Some(duration) = shared.stats.finish(timer, command.id, has_failed) else { return };
     // The commands that need no token can contain one.
     if duration >= SLOW_COMMAND && command.class != Class::Open {
-        shared.stats.log_slow(args, &client.profile, &client.name, duration);
+        shared.stats.log_slow(args, client.profile.remote_address(client.id), &client.name, duration);
     }
 }
 

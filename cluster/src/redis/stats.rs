@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use super::clients::Profile;
 use super::parser::Args;
 
 pub(super) const SLOW_COMMAND: Duration = Duration::from_millis(10);
@@ -163,14 +162,13 @@ impl Stats {
     }
 
     #[cold]
-    pub(super) fn log_slow(&self, args: Args<'_>, profile: &Profile, client_name: &[u8], duration: Duration) {
+    pub(super) fn log_slow(&self, args: Args<'_>, address: String, client_name: &[u8], duration: Duration) {
         let shorten = |argument: &[u8]| match argument.split_at_checked(SLOW_ARGUMENT_BYTES_MAX) {
             Some((start, rest @ [_, ..])) => [start, format!("... ({} more bytes)", rest.len()).as_bytes()].concat(),
             _ => argument.to_vec(),
         };
         let shown = if args.len() > SLOW_ARGUMENTS_MAX { SLOW_ARGUMENTS_MAX - 1 } else { args.len() };
         let omitted = (shown < args.len()).then(|| format!("... ({} more arguments)", args.len() - shown).into_bytes());
-        let address = profile.remote_address();
 
         let mut slow = self.slow();
         slow.truncate(SLOW_ENTRIES_MAX - 1);

@@ -18,7 +18,7 @@ const SAMPLES_MAX: usize = 1_024;
 
 /// Appends a line of `CLIENT LIST`. Some clients require the fields that describe the internals of Redis.
 fn describe(id: u64, profile: &Profile, activity: &Activity, text: &mut String) {
-    let remote = profile.remote_address();
+    let remote = profile.remote_address(id);
     let local = profile.local_address();
     let channels = activity.subscribed_channels;
     let patterns = activity.subscribed_patterns;
@@ -141,7 +141,7 @@ impl<'a> KillFilter<'a> {
     }
 
     fn matches(&self, id: u64, profile: &Profile) -> bool {
-        self.remote_address.is_none_or(|wanted| profile.remote_address().as_bytes() == wanted)
+        self.remote_address.is_none_or(|wanted| profile.remote_address(id).as_bytes() == wanted)
             && self.local_address.is_none_or(|wanted| profile.local_address().as_bytes() == wanted)
             && self.client_type.is_none_or(|wanted| wanted.matches(profile))
             && self.id.is_none_or(|wanted| id == wanted)

@@ -68,8 +68,8 @@ async fn clients_are_listed_and_killed() {
     other.expect("CLIENT SETNAME other => +OK \n SELECT 3 => +OK \n MULTI => +OK \n GET a => +QUEUED").await;
     sleep(Duration::from_secs(5)).await;
     let cases =
-        "CLIENT LIST ID 2 => id=2 addr=?:0 laddr=?:0 fd=-1 name=other age=5 idle=5 flags=x db=3 sub=0 psub=0 ssub=0 multi=1 ...
-        CLIENT INFO => id=1 addr=?:0 laddr=?:0 fd=-1 name= age=5 idle=0 flags=N db=0 ...
+        "CLIENT LIST ID 2 => id=2 addr=client-2:0 laddr=?:0 fd=-1 name=other age=5 idle=5 flags=x db=3 sub=0 psub=0 ssub=0 multi=1 ...
+        CLIENT INFO => id=1 addr=client-1:0 laddr=?:0 fd=-1 name= age=5 idle=0 flags=N db=0 ...
         CLIENT KILL 127.0.0.1:1 => -ERR No such client
         CLIENT KILL TYPE pubsub => :0
         CLIENT KILL TYPE normal => :1";
@@ -94,7 +94,7 @@ async fn the_slow_log_is_bounded_and_has_no_passwords() {
     }
     let mut client = server.connect();
     let newest = client.ask(&[b"SLOWLOG", b"GET", b"1"]).await;
-    assert!(newest.starts_with("*1 *6 :128 ") && newest.ends_with("kk... (2 more bytes) ?:0 "), "{newest}");
+    assert!(newest.starts_with("*1 *6 :128 ") && newest.ends_with("kk... (2 more bytes) client-1:0 "), "{newest}");
     client.expect("SLOWLOG LEN => :128 \n SLOWLOG RESET => +OK").await;
 }
 

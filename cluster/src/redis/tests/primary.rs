@@ -119,6 +119,27 @@ async fn clients_of_all_nodes_see_one_server() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn killing_a_forwarded_client_by_its_address_disconnects_no_other() {
+    for kill in ["CLIENT KILL ADDR {} => :1", "CLIENT KILL {} => +OK"] {
+        let (_network, [one, two, three]) = cluster().await;
+        let mut victim = two.connect();
+        let mut others = [two.connect(), three.connect()];
+        for other in &mut others {
+            other.expect("PING => +PONG").await;
+        }
+        let info = victim.ask(&[b"CLIENT", b"INFO"]).await;
+        let address = info.split(' ').find_map(|field| field.strip_prefix("addr=")).unwrap();
+
+        one.connect().expect(&kill.replace("{}", address)).await;
+
+        assert_eq!(victim.reply().await, "");
+        for other in &mut others {
+            other.expect("PING => +PONG").await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_without_the_option_votes_but_serves_its_own_clients() {
     let (network, [one, two, three]) =
         cluster_with([PrimaryMode::Majority, PrimaryMode::Off, PrimaryMode::Majority], [None; 3]).await;
