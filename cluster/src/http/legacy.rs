@@ -19,7 +19,7 @@ use super::response::{self, json, push_entry};
 use super::{App, Reply};
 use crate::handle::Access;
 use crate::keyspace::json::{size, total, value};
-use crate::keyspace::{Budget, STEP_BYTES, Stored, plain_entry, slot_count};
+use crate::keyspace::{Budget, Reading, STEP_BYTES, Stored, plain_entry, slot_count};
 use crate::replica::{Op, OpError};
 
 /// From this value on, `from` is a position in the store rather than a number of keys to skip. `next` returns such values.
@@ -157,7 +157,7 @@ impl Step {
     fn read(member: &Member<Heap>, now: Now, position: usize, wanted: usize) -> Self {
         let base = SLOT_BASE * (1 + member.store().map.moved_keys() % ARRANGEMENTS) as usize;
         let first = position.checked_sub(base).filter(|slot| *slot < SLOT_BASE).unwrap_or(0);
-        let slots = Budget::slots(member, first as u32, true);
+        let slots = Budget::slots(member, first as u32, Reading::Values);
         let next = (slots.end < slot_count(member)).then_some(base + slots.end as usize);
 
         let entry = |slot| plain_entry(member, now, slot, |key, new, stamp_us| (slot, entry(key, new, stamp_us)));

@@ -9,6 +9,14 @@ use rumormill_core::{Instant, Member, Now, Value};
 const STEP_ENTRIES: usize = 1_024;
 pub(crate) const STEP_BYTES: usize = 1 << 20;
 
+/// The strings that a scan reads, and that therefore count against its budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    Keys,
+    /// The keys and their values.
+    Values,
+}
+
 /// The work that is left for one step.
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -30,15 +38,15 @@ impl Budget {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    /// The slots from `first` on that one step can visit. Their values count only if `reads_values` is set.
-    pub(crate) fn slots(member: &Member<Heap>, first: u32, reads_values: bool) -> Range<u32> {
+    /// The slots from `first` on that one step can visit.
+    pub(crate) fn slots(member: &Member<Heap>, first: u32, reading: Reading) -> Range<u32> {
         let map = &member.store().map;
         let mut budget = Self::new();
         let mut end = first;
         while end < slot_count(member) && !budget.is_spent() {
             let occupant = map.occupant(end);
             let bytes = occupant.map_or(0, |occupant| match (occupant.key, occupant.charges) {
-                (_, [_, string_bytes, _]) if reads_values && !occupant.is_head => string_bytes,
+                (_, [_, string_bytes, _]) if reading == Reading::Values && !occupant.is_head => string_bytes,
                 (Value::Text(key), _) => key.len(),
                 (Value::Int(_), _) => 0,
             });

@@ -7,7 +7,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now, Value};
 use tokio::time::Instant;
 
-use super::budget::{Budget, release, slot_count};
+use super::budget::{Budget, Reading, release, slot_count};
 use super::subject::Subject;
 
 /// A result, or an unfinished scan, is discarded after this time.
@@ -66,7 +66,7 @@ impl Census {
     /// Continues or starts a scan. Returns its result if that completes it.
     pub(crate) fn step(&mut self, member: &Member<Heap>, now: Now) -> Option<Sizes> {
         let mut scan = self.scan.take().map(|(scan, _)| scan).unwrap_or_default();
-        let slots = Budget::slots(member, scan.next_slot, false);
+        let slots = Budget::slots(member, scan.next_slot, Reading::Keys);
         scan.next_slot = slots.end;
         for subject in slots.filter_map(|slot| Subject::in_slot(member, now, slot)) {
             scan.count(&subject, member, now);

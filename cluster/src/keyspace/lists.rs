@@ -12,7 +12,7 @@ use rumormill_core::typed::NameSet;
 use rumormill_core::{Member, Now};
 use tokio::time::Instant;
 
-use super::budget::{Budget, release, slot_count, steps_after};
+use super::budget::{Budget, Reading, release, slot_count, steps_after};
 use super::entry::{List, Name};
 use super::subject::Subject;
 use super::windows::Windows;
@@ -150,7 +150,7 @@ impl Lists {
 
         let mut end = first;
         for _ in 0..steps {
-            end = Budget::slots(member, end, false).end;
+            end = Budget::slots(member, end, Reading::Keys).end;
         }
         section.next = (end < slot_count(member)).then_some(end);
 

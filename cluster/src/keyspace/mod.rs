@@ -44,7 +44,7 @@ use scan::ScanIndex;
 use subject::Subject;
 use versions::Versions;
 
-pub(crate) use budget::{Budget, STEP_BYTES, slot_count};
+pub(crate) use budget::{Budget, Reading, STEP_BYTES, slot_count};
 pub use census::Sizes;
 pub(crate) use changelog::{Change, Changelog, Filter};
 pub use entry::Stored;

@@ -6,7 +6,7 @@
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now};
 
-use super::budget::{Budget, slot_count};
+use super::budget::{Budget, Reading, slot_count};
 use super::index::Index;
 use super::subject::Subject;
 
@@ -23,7 +23,7 @@ impl Resync {
     /// Does a bounded amount of work, and returns whether the pass is complete.
     pub(super) fn step(&mut self, index: &Index, member: &Member<Heap>, now: Now) -> bool {
         if let Self::Copying { next_slot } = self {
-            let slots = Budget::slots(member, *next_slot, true);
+            let slots = Budget::slots(member, *next_slot, Reading::Values);
             *next_slot = slots.end;
             for subject in slots.filter_map(|slot| Subject::in_slot(member, now, slot)) {
                 index.update(&subject, member, now);

@@ -8,7 +8,7 @@ use rumormill_core::typed::Kind;
 use rumormill_core::{Member, Now, Value};
 use serde::Serialize;
 
-use super::budget::{Budget, slot_count};
+use super::budget::{Budget, Reading, slot_count};
 use super::subject::Subject;
 
 /// Prefixes that a scan tracks. When there are more, it drops the smaller half.
@@ -105,7 +105,7 @@ impl UsageScan {
         }
 
         let map = &member.store().map;
-        let slots = Budget::slots(member, self.next_slot, false);
+        let slots = Budget::slots(member, self.next_slot, Reading::Keys);
         self.next_slot = slots.end;
         for occupant in slots.filter_map(|slot| map.occupant(slot)) {
             let (kind, name) = if occupant.is_visible {
