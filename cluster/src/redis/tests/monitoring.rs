@@ -94,7 +94,7 @@ async fn the_slow_log_is_bounded_and_has_no_passwords() {
     }
     let mut client = server.connect();
     let newest = client.ask(&[b"SLOWLOG", b"GET", b"1"]).await;
-    assert!(newest.starts_with("*1 *6 :128 ") && newest.ends_with("kk... (2 more bytes) client-1:0 "), "{newest}");
+    assert!(newest.starts_with("*1 *6 :128 ") && newest.ends_with("kk... (2 more bytes) client-0:0 "), "{newest}");
     client.expect("SLOWLOG LEN => :128 \n SLOWLOG RESET => +OK").await;
 }
 
