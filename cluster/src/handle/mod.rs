@@ -138,6 +138,17 @@ impl Handle {
         &self.0.messenger
     }
 
+    #[cfg(feature = "redis")]
+    #[inline]
+    pub(crate) fn eviction_policy(&self) -> Policy {
+        self.0.eviction
+    }
+
+    #[cfg(feature = "redis")]
+    pub(crate) fn has_disk(&self) -> bool {
+        self.0.has_disk
+    }
+
     /// Notes for LRU eviction that a client has read the key with this stored form.
     #[inline]
     pub(crate) fn touch(&self, key: &str) {

@@ -633,7 +633,7 @@ impl Session {
         let may_add_data = class >= Class::Script || self.attempts.needed_space > 0;
         if may_add_data && node.may_write {
             let capacity = self.make_space(bytes.max(self.attempts.needed_space), node);
-            self.restrictions.full = matches!(capacity, Capacity::Full).then_some(self.shared.handle.0.eviction);
+            self.restrictions.full = matches!(capacity, Capacity::Full).then_some(self.shared.handle.eviction_policy());
             if let Capacity::After(receipt) = capacity {
                 self.barrier = Some(receipt);
                 return Ok(Step::Yield);
@@ -683,7 +683,7 @@ impl Session {
         let start = replies.len();
         let may_write = node.may_write;
         let memory = CommandMemory::of(node);
-        let policy = shared.handle.0.eviction;
+        let policy = shared.handle.eviction_policy();
         let (executed, receipt) = node.member.transact_in_batch(node.now, |tx| {
             tx.limit_memory(memory.total_bytes, policy != Policy::NoEviction);
             let mut cx = Context {

@@ -165,7 +165,7 @@ impl Command {
             let replaces = matches!(self.name, "set" | "setex" | "psetex" | "mset" | "del" | "unlink");
             replaces || matches!(self.name, "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime")
         };
-        if cx.shared.handle.0.eviction.is_lru() && self.class >= Class::Read && !is_exempt() {
+        if cx.shared.handle.eviction_policy().is_lru() && self.class >= Class::Read && !is_exempt() {
             self.keys(args).for_each(|name| cx.shared.handle.touch(cx.key(name).as_str()));
         }
     }

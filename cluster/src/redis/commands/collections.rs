@@ -2,7 +2,7 @@
 
 use rumormill_core::typed::{Found, Kind, TypeError};
 
-use super::listing::{ScanOptions, parse_cursor};
+use super::listing::{ScanOptions, Scanned, parse_cursor};
 use super::scores::format_score;
 use super::strings::decimal;
 use crate::redis::context::{Context, find, integer};
@@ -187,7 +187,7 @@ pub(in crate::redis) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kin
         return Ok(());
     };
 
-    let ScanOptions { pattern, count, .. } = ScanOptions::parse(args, 3)?;
+    let ScanOptions { pattern, count, .. } = ScanOptions::parse(args, Scanned::Members)?;
     let (page, next) = found.scan_bytes(cursor, count);
     cx.out.array(2);
     cx.out.bulk(next.to_string().as_bytes());

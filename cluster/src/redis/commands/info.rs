@@ -16,22 +16,39 @@ use crate::redis::pubsub::Scope;
 use crate::redis::refusals::KEYSPACE_NOTIFICATIONS;
 use crate::redis::stats::{SLOW_COMMAND, SLOW_ENTRIES_MAX};
 
-const SECTIONS: [&str; 10] = [
-    "Server",
-    "Clients",
-    "Memory",
-    "Persistence",
-    "Stats",
-    "Replication",
-    "CPU",
-    "Commandstats",
-    "Cluster",
-    "Keyspace",
-];
 /// Beyond this many keys with a TTL, their number and their mean TTL are estimated from this many slots.
 const EXPIRING_SAMPLES: usize = 2_048;
 /// The unit of the CPU times in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
+
+/// A section of `INFO`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Section {
+    Server,
+    Clients,
+    Memory,
+    Persistence,
+    Stats,
+    Replication,
+    Cpu,
+    Commandstats,
+    Cluster,
+    Keyspace,
+}
+
+/// The sections with their titles, in the order of the reply.
+const SECTIONS: [(Section, &str); 10] = [
+    (Section::Server, "Server"),
+    (Section::Clients, "Clients"),
+    (Section::Memory, "Memory"),
+    (Section::Persistence, "Persistence"),
+    (Section::Stats, "Stats"),
+    (Section::Replication, "Replication"),
+    (Section::Cpu, "CPU"),
+    (Section::Commandstats, "Commandstats"),
+    (Section::Cluster, "Cluster"),
+    (Section::Keyspace, "Keyspace"),
+];
 
 type PerDatabase<T> = [T; DATABASES as usize];
 
@@ -63,14 +80,24 @@ fn sample<'k>(view: View<'_, Heap>, keys: impl Iterator<Item = Key<'k>>) -> PerD
     samples
 }
 
+/// The slot of the sample with this number. Steps of the golden ratio spread evenly, and do not align with a pattern in
+/// the slots.
+fn sampled_slot(number: u32, slots: u32) -> u32 {
+    /// 0.618… in units of 2⁻³².
+    const GOLDEN_RATIO: u32 = 0x9e37_79b9;
+
+    let fraction = number.wrapping_mul(GOLDEN_RATIO);
+    let scaled = u64::from(fraction) * u64::from(slots);
+    (scaled >> 32) as u32
+}
+
 /// Counts the keys with a TTL if there are few, and otherwise extrapolates from slots all over the store.
 fn estimate_expiring(view: View<'_, Heap>) -> PerDatabase<TtlEstimate> {
     let counted = sample(view, view.expiring_keys().take(EXPIRING_SAMPLES));
 
     let has_more = view.expiring_keys().nth(EXPIRING_SAMPLES).is_some();
-    let samples = if has_more { EXPIRING_SAMPLES as u64 } else { 0 };
-    // Steps of the golden ratio spread evenly, and do not align with a pattern in the slots.
-    let slots = (0..samples).map(|step| ((step * 0x9e37_79b9 % (1 << 32) * u64::from(view.slots())) >> 32) as u32);
+    let samples = if has_more { EXPIRING_SAMPLES as u32 } else { 0 };
+    let slots = (0..samples).map(|number| sampled_slot(number, view.slots()));
     let sampled = sample(view, slots.filter_map(|slot| view.key_in(slot)));
 
     std::array::from_fn(|database| {
@@ -118,10 +145,10 @@ fn human(bytes: usize) -> String {
 }
 
 fn eviction_policy(cx: &Context<'_, '_>) -> &'static str {
-    cx.shared.handle.0.eviction.name()
+    cx.shared.handle.eviction_policy().name()
 }
 
-fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
+fn write_section(cx: &Context<'_, '_>, section: Section, text: &mut String) {
     let handle = &cx.shared.handle;
     let counts = handle.counts();
     let stats = &cx.shared.stats;
@@ -131,7 +158,7 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
     };
 
     match section {
-        "Server" => {
+        Section::Server => {
             field("redis_version", &REDIS_VERSION);
             field("redis_mode", &"standalone");
             field("os", &std::env::consts::OS);
@@ -144,13 +171,13 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
             field("rumormill_version", &env!("CARGO_PKG_VERSION"));
             field("rumormill_node", &handle.name());
         }
-        "Clients" => {
+        Section::Clients => {
             field("connected_clients", &counts.redis_clients());
             field("maxclients", &cx.shared.connections_max);
             let blocked = cx.shared.clients.all().values().filter(|profile| profile.activity().is_blocked).count();
             field("blocked_clients", &blocked);
         }
-        "Memory" => {
+        Section::Memory => {
             if let Some((used, limit)) = cx.tx.view().memory() {
                 field("used_memory", &used);
                 field("used_memory_human", &human(used));
@@ -162,13 +189,13 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
             }
             field("maxmemory_policy", &eviction_policy(cx));
         }
-        "Persistence" => {
+        Section::Persistence => {
             field("loading", &u8::from(cx.restrictions.is_loading));
-            field("aof_enabled", &u8::from(handle.0.has_disk));
+            field("aof_enabled", &u8::from(handle.has_disk()));
             field("rdb_bgsave_in_progress", &0);
             field("aof_rewrite_in_progress", &0);
         }
-        "Stats" => {
+        Section::Stats => {
             field("total_connections_received", &counts.get(Count::RedisAccepted));
             field("total_commands_processed", &counts.redis_commands());
             field("instantaneous_ops_per_sec", &stats.measure_rate(counts.redis_commands()));
@@ -190,19 +217,19 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
                 field(name, &cx.shared.hub.registry().names(scope).len());
             }
         }
-        "Replication" => {
+        Section::Replication => {
             field("role", &"master");
             field("connected_slaves", &0);
             field("master_repl_offset", &0);
             field("rumormill_members", &handle.status().replica().members.len());
         }
-        "CPU" => {
+        Section::Cpu => {
             if let Some(CpuSeconds { user, system }) = cpu_seconds() {
                 field("used_cpu_sys", &format_args!("{system:.6}"));
                 field("used_cpu_user", &format_args!("{user:.6}"));
             }
         }
-        "Commandstats" => {
+        Section::Commandstats => {
             for command in stats.commands.iter().filter(|command| command.calls.get() > 0) {
                 let calls = command.calls.get();
                 let micros = command.nanos.get() / 1_000;
@@ -214,9 +241,8 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
                 field(&format!("cmdstat_{}", command.name), &value);
             }
         }
-        "Cluster" => field("cluster_enabled", &0),
-        // The last section is "Keyspace".
-        _ => {
+        Section::Cluster => field("cluster_enabled", &0),
+        Section::Keyspace => {
             for (database, expiring) in (0..DATABASES).zip(estimate_expiring(cx.tx.view())) {
                 let keys = cx.tx.view().len(database);
                 if keys > 0 {
@@ -232,12 +258,14 @@ pub(in crate::redis) fn info(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
     let asks_for = |name: &str| args.skip(1).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     let wants_all = asks_for("all") || asks_for("everything");
     let wants_default = args.len() == 1 || asks_for("default");
-    let is_wanted = |section: &&str| wants_all || (wants_default && *section != "Commandstats") || asks_for(section);
 
     let mut text = String::new();
-    for section in SECTIONS.into_iter().filter(is_wanted) {
-        text.extend([if text.is_empty() { "# " } else { "\r\n# " }, section, "\r\n"]);
-        write_section(cx, section, &mut text);
+    for (section, title) in SECTIONS {
+        let is_default = section != Section::Commandstats;
+        if wants_all || (wants_default && is_default) || asks_for(title) {
+            text.extend([if text.is_empty() { "# " } else { "\r\n# " }, title, "\r\n"]);
+            write_section(cx, section, &mut text);
+        }
     }
     cx.out.verbatim(&text);
     Ok(())
@@ -253,7 +281,7 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
     }
 
     let mut settings = vec![
-        ("appendonly", if cx.shared.handle.0.has_disk { "yes" } else { "no" }.to_owned()),
+        ("appendonly", if cx.shared.handle.has_disk() { "yes" } else { "no" }.to_owned()),
         ("databases", DATABASES.to_string()),
         ("maxclients", cx.shared.connections_max.to_string()),
         ("maxmemory-policy", eviction_policy(cx).to_owned()),

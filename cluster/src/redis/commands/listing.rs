@@ -25,7 +25,16 @@ pub(in crate::redis) fn parse_cursor(argument: &[u8]) -> Result<u64> {
     cursor.ok_or(Error::fixed("ERR invalid cursor"))
 }
 
-/// The options of `SCAN`, `HSCAN` and `SSCAN`.
+/// What a scan lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::redis) enum Scanned {
+    /// `SCAN`.
+    Keys,
+    /// `HSCAN`, `SSCAN` and `ZSCAN`, which have a key before their cursor.
+    Members,
+}
+
+/// The options of a scan.
 pub(in crate::redis) struct ScanOptions<'a> {
     pub(in crate::redis) pattern: Pattern<'a>,
     pub(in crate::redis) count: usize,
@@ -37,8 +46,12 @@ impl<'a> ScanOptions<'a> {
         Self { pattern, count: 10, kind: None }
     }
 
-    /// The options start at the index `first`, which is 2 for `SCAN`.
-    pub(in crate::redis) fn parse(args: Args<'a>, first: usize) -> Result<Self> {
+    pub(in crate::redis) fn parse(args: Args<'a>, scanned: Scanned) -> Result<Self> {
+        // The options follow the cursor.
+        let first = match scanned {
+            Scanned::Keys => 2,
+            Scanned::Members => 3,
+        };
         if !(args.len() - first).is_multiple_of(2) {
             return Err(Error::SYNTAX);
         }
@@ -47,8 +60,11 @@ impl<'a> ScanOptions<'a> {
         for (option, value) in args.pairs(first) {
             match Keyword::new(option).bytes() {
                 b"match" => options.pattern = Pattern(value),
-                b"count" if integer(value)? > 0 => options.count = integer(value)? as usize,
-                b"type" if first == 2 => options.kind = Some(value),
+                b"count" => match integer(value)? {
+                    count @ 1.. => options.count = count as usize,
+                    _ => return Err(Error::SYNTAX),
+                },
+                b"type" if scanned == Scanned::Keys => options.kind = Some(value),
                 _ => return Err(Error::SYNTAX),
             }
         }
@@ -132,7 +148,7 @@ pub(in crate::redis) fn scan_page(
     out: &mut Replies,
 ) -> Result {
     let cursor = parse_cursor(args.get(1))?;
-    let options = ScanOptions::parse(args, 2)?;
+    let options = ScanOptions::parse(args, Scanned::Keys)?;
 
     // A page is a range of positions. It ends where either the unindexed or the indexed keys alone would fill it.
     let unindexed = &unindexed[unindexed.partition_point(|(position, _)| *position < cursor)..];

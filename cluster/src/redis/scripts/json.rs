@@ -11,6 +11,10 @@ const ON: usize = 1;
 /// A third value of `encode_invalid_numbers`.
 const AS_NULL: usize = 2;
 
+/// Bounds the memory that scalars take for each byte of their JSON. The densest text is `0,0,…`, with two bytes for an
+/// array slot of 16. While an array doubles, it has three slots for each element. Each table checks the memory itself.
+const DECODED_BYTES_PER_BYTE: usize = 3 * 16 / 2;
+
 /// A number from the table of settings in `libraries.lua`, which is absent until a script changes one.
 fn setting(settings: Option<&Table>, name: &str, default: usize) -> usize {
     settings.and_then(|settings| settings.raw_get::<Option<usize>>(name).ok().flatten()).unwrap_or(default)
@@ -145,8 +149,8 @@ pub(super) fn decode(lua: &Lua, limits: &Limits, (text, settings): (LuaString, O
 
     let mut decoder = Decoder { lua, limits, settings: settings.as_ref(), text: &text, start: 0, at: 0 };
     let first = decoder.next_token()?;
-    // Scalars fit into this size, and each table checks the memory.
-    let value = limits.with_memory(lua, text.len().saturating_mul(24), || decoder.decode_value(first, 1))?;
+    let scalar_bytes = text.len().saturating_mul(DECODED_BYTES_PER_BYTE);
+    let value = limits.with_memory(lua, scalar_bytes, || decoder.decode_value(first, 1))?;
     match decoder.next_token()? {
         Token::End => Ok(value),
         other => Err(decoder.unexpected("the end", &other)),
