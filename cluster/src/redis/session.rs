@@ -40,6 +40,10 @@ const BATCH_TIME_US: u64 = 1_000;
 const LOGGED_BATCH_TIME_US: u64 = 20_000;
 /// A longer argument, such as a script, is not prefetched.
 const PREFETCH_NAME_BYTES_MAX: usize = 256;
+/// The feature level that every write needs.
+const TYPED_KEYS_LEVEL: u8 = 1;
+/// The feature level of sorted sets, field counters, decimals and large values.
+const SORTED_SETS_LEVEL: u8 = 2;
 
 /// What the connection must wait for before its next batch.
 #[derive(Clone, Copy, Debug)]
@@ -589,6 +593,27 @@ impl Session {
         }
     }
 
+    /// Discards the reply from `start` on, and makes its command run again, if the memory that it lacks can be freed.
+    /// If its commit has failed, the writes need `needed_space` in the store. Returns `None` if `error` is final.
+    #[cold]
+    fn pause_for_retry(
+        &mut self,
+        start: usize,
+        error: &Error,
+        needed_space: Option<usize>,
+        node: &mut JobContext<'_>,
+    ) -> Option<Step> {
+        if let Some(step) = self.pause_for_output(start, error) {
+            return Some(step);
+        }
+
+        let policy = self.shared.handle.eviction_policy();
+        let delay = self.attempts.retry(error, policy, needed_space, &self.shared.pool, node)?;
+        self.replies.truncate(start);
+        self.pause = Some(Pause::Memory(delay));
+        Some(Step::Yield)
+    }
+
     /// Makes a command wait its turn if `error` means that its reply from `start` on has to wait for other clients.
     #[cold]
     fn pause_for_output(&mut self, start: usize, error: &Error) -> Option<Step> {
@@ -624,7 +649,7 @@ impl Session {
             return Ok(Step::Yield);
         }
         if let Err(why) = require_level_1(node.member, node.status, node.now) {
-            if self.level_wait.should_wait(1, node.member, node.status) {
+            if self.level_wait.should_wait(TYPED_KEYS_LEVEL, node.member, node.status) {
                 return Ok(self.pause_for_level(node));
             }
             return Err(Error::new(format!("ERR {why}")));
@@ -678,7 +703,7 @@ impl Session {
             return Ok(Step::Yield);
         }
 
-        let may_await_level = self.level_wait.should_wait(2, node.member, node.status);
+        let may_await_level = self.level_wait.should_wait(SORTED_SETS_LEVEL, node.member, node.status);
         let Self { shared, client, restrictions, replies, .. } = self;
         let start = replies.len();
         let may_write = node.may_write;
@@ -726,23 +751,15 @@ impl Session {
             return Ok(Step::Yield);
         }
 
-        // A command that has failed without a change runs again if the memory that it lacks can be freed.
+        // Only a command that has failed without a change can run again.
         let receipt = receipt.map_err(|error| Error::rejected(error, node.status));
-        let failure = match (&receipt, &result) {
-            (Err(error), _) => Some(error),
-            (Ok(_), Err(error)) if is_discarded => Some(error),
+        let retry = match (&receipt, &result) {
+            (Err(error), _) => self.pause_for_retry(start, error, Some(needed_space), node),
+            (Ok(_), Err(error)) if is_discarded => self.pause_for_retry(start, error, None, node),
             (Ok(_), _) => None,
         };
-        if let Some(error) = failure {
-            if let Some(step) = self.pause_for_output(start, error) {
-                return Ok(step);
-            }
-            let rejected_space = receipt.is_err().then_some(needed_space);
-            if let Some(delay) = self.attempts.retry(error, policy, rejected_space, &self.shared.pool, node) {
-                self.replies.truncate(start);
-                self.pause = Some(Pause::Memory(delay));
-                return Ok(Step::Yield);
-            }
+        if let Some(step) = retry {
+            return Ok(step);
         }
 
         let receipt = receipt?;
