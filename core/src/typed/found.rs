@@ -314,6 +314,14 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         (fields.collect(), page.next_cursor())
     }
 
+    #[doc(hidden)]
+    /// Like [`Found::scan`], with the [scores](Found::score) in place of the values.
+    #[must_use]
+    pub fn scan_scores(&self, cursor: u64, count: usize) -> (Vec<(Bytes<'a>, f64)>, u64) {
+        let page = self.page(cursor, count);
+        (self.scores_in(page), page.next_cursor())
+    }
+
     /// The page of a scan that starts at `cursor`. It is empty for an invalid cursor.
     fn page(&self, cursor: u64, count: usize) -> Page {
         let Ok(from) = u32::try_from(cursor) else { return Page { from: 0, end: 0 } };
