@@ -17,14 +17,19 @@ use crate::transport::memory::Network;
 
 const MIB: usize = 1 << 20;
 
+/// Configures `--max-memory` and `--eviction`, and allows the highest feature level.
+pub(super) fn set_budget(config: &mut Config, budget_mib: usize, policy: Policy) {
+    let options = MemoryOptions { max_memory: Some(budget_mib * MIB), ..Default::default() };
+    let mut limits = Heap::LIMITS;
+    config.memory = Some(Memory::derive(options, &mut limits));
+    config.eviction = policy;
+    config.core.limits = Some(limits);
+    config.core.feature_level = FEATURE_LEVEL_MAX;
+}
+
 /// A node whose clients use its own pool.
 pub(super) async fn start(budget_mib: usize, policy: Policy) -> (Server, Client) {
-    let configure = |config: &mut Config| {
-        let (options, mut limits) =
-            (MemoryOptions { max_memory: Some(budget_mib * MIB), ..Default::default() }, Heap::LIMITS);
-        (config.memory, config.eviction) = (Some(Memory::derive(options, &mut limits)), policy);
-        (config.core.limits, config.core.feature_level) = (Some(limits), FEATURE_LEVEL_MAX);
-    };
+    let configure = |config: &mut Config| set_budget(config, budget_mib, policy);
     let mut server = Server::start_in(&Network::default(), 1, RedisConfig::default(), 0, configure).await;
     let redis = RedisConfig { runs_scripts: true, local_nx: vec!["*".into()], ..RedisConfig::default() };
     server.shared = Arc::new(Shared::new(server.node.handle().clone(), redis));
@@ -48,7 +53,7 @@ async fn write_board(client: &mut Client, key: &str, members: usize) {
     }
 }
 
-async fn index_bytes(server: &Server) -> usize {
+pub(super) async fn index_bytes(server: &Server) -> usize {
     server.node.handle().read(|member, _| member.store().map.order_bytes()).await.unwrap()
 }
 
