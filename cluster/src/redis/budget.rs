@@ -2,7 +2,8 @@
 //!
 //! A connection has [`CONNECTION_BYTES`] of its own. Anything beyond comes from the clients' [`Pool`], so clients with
 //! small requests and replies keep working while others have exhausted it. Commands run one at a time, and each may use
-//! the whole workspace. A command that is short of memory has changed nothing, so it can run again.
+//! the whole workspace. A command that is short of memory has changed nothing, so it can run again. A removal then runs
+//! in steps.
 
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How often a command checks whether messages and the disk have returned its memory, which takes 5 s.
 const WORKSPACE_POLLS_MAX: u32 = 500;
+/// How many parts of an index a removal builds. They cover 33 million members, unless the index keeps being dropped.
+const INDEX_STEPS_MAX: u32 = 16_384;
 
 /// The memory that the next command may use while it runs.
 pub(super) struct CommandMemory {
@@ -48,6 +51,11 @@ pub(super) struct Attempts {
     has_dropped_indexes: bool,
     /// See [`Context::may_scan`](super::context::Context::may_scan).
     pub(super) may_scan: bool,
+    /// The command is a removal outside of a transaction or script.
+    pub(super) may_split: bool,
+    /// That removal was too large for one transaction, and runs in steps.
+    pub(super) is_split: bool,
+    index_steps: u32,
     needs_scan_index: bool,
     awaits_workspace: bool,
     polls: u32,
@@ -113,6 +121,15 @@ impl Attempts {
         }
         if *error == Error::NO_SCAN_INDEX && !self.needs_scan_index {
             self.needs_scan_index = true;
+            return Some(Duration::ZERO);
+        }
+        if *error == Error::INDEX_INCOMPLETE && self.index_steps < INDEX_STEPS_MAX {
+            self.index_steps += 1;
+            return Some(Duration::ZERO);
+        }
+        // The remedies below would delay the removal, and drop the indexes of other keys, and might still not suffice.
+        if self.may_split && matches!(error.cause, Cause::WorkspaceFull | Cause::TransactionTooLarge) {
+            self.is_split = true;
             return Some(Duration::ZERO);
         }
         if self.count > ATTEMPTS_MAX {

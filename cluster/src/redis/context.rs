@@ -12,7 +12,7 @@ use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 use super::clients::{Activity, Clients, Profile};
 use super::error::{Cause, Error, Result, quoted};
 use super::glob;
-use super::limits::TRANSACTION_TIMEOUT;
+use super::limits::{ATOMIC_REMOVALS_MAX, PRIMARY_REMOVALS_MAX, TRANSACTION_TIMEOUT};
 use super::parser::Args;
 use super::pubsub::{Hub, PubSub};
 use super::reply::Replies;
@@ -231,6 +231,36 @@ impl TimeLimit {
     }
 }
 
+/// Limits the members and keys that one transaction removes. The time limit cannot, because it misses the commit.
+#[derive(Debug)]
+pub(super) struct Removals {
+    /// The transaction is a single command that can run in steps instead.
+    pub(super) may_split: bool,
+    count: usize,
+}
+
+impl Removals {
+    #[inline]
+    pub(super) fn new(may_split: bool) -> Self {
+        Self { may_split, count: 0 }
+    }
+
+    /// Counts removals before they are made. Fails if they are too many.
+    pub(super) fn add(&mut self, count: usize, shared: &Shared) -> Result {
+        self.count += count;
+        if self.may_split && self.count > ATOMIC_REMOVALS_MAX {
+            return Err(Error::NEEDS_STEPS);
+        }
+
+        let status = shared.handle.status();
+        let may_be_deposed = || status.role.is_on() && status.replica().members.len() > 1;
+        if self.count > PRIMARY_REMOVALS_MAX && may_be_deposed() {
+            return Err(Error::TOO_MANY_REMOVALS);
+        }
+        Ok(())
+    }
+}
+
 /// The context of one command, or of all commands of a transaction or script.
 ///
 /// A command that fails must not have written anything. Whatever it has appended to `out` is replaced by the error.
@@ -241,6 +271,7 @@ pub(super) struct Context<'c, 't> {
     pub(super) shared: &'c Shared,
     pub(super) restrictions: &'c Restrictions,
     pub(super) time_limit: TimeLimit,
+    pub(super) removals: Removals,
     /// The memory for intermediate results, which are freed before the commit.
     pub(super) scratch_bytes: usize,
     /// An earlier attempt had no memory for the index of a collection.

@@ -30,6 +30,8 @@ pub(super) enum Cause {
     Denied,
     /// One of the errors in `limits.rs`, or a limit of the core.
     Limit,
+    /// The writes exceed what one transaction may have.
+    TransactionTooLarge,
     StoreFull,
     BuffersFull,
     WorkspaceFull,
@@ -57,6 +59,12 @@ impl Error {
     /// The session answers this by running the command again once the index of `SCAN` is current.
     pub(super) const NO_SCAN_INDEX: Self =
         Self::fixed("TRYAGAIN the keys are being indexed").caused_by(Cause::Unavailable);
+    /// The session answers this by running the removal again, which builds the next part of the index.
+    pub(super) const INDEX_INCOMPLETE: Self =
+        Self::fixed("TRYAGAIN the members are being indexed").caused_by(Cause::WorkspaceFull);
+    /// The session answers this by running the removal in steps.
+    pub(super) const NEEDS_STEPS: Self =
+        Self::fixed("ERR the removal is too large for one step").caused_by(Cause::TransactionTooLarge);
 
     pub(super) const fn fixed(text: &'static str) -> Self {
         Self { text: Cow::Borrowed(text), cause: Cause::Command }
@@ -76,7 +84,12 @@ impl Error {
     pub(super) fn is_fatal(&self) -> bool {
         match self.cause {
             Cause::Command | Cause::Refused | Cause::Denied => false,
-            Cause::Limit | Cause::StoreFull | Cause::BuffersFull | Cause::WorkspaceFull | Cause::Unavailable => true,
+            Cause::Limit
+            | Cause::TransactionTooLarge
+            | Cause::StoreFull
+            | Cause::BuffersFull
+            | Cause::WorkspaceFull
+            | Cause::Unavailable => true,
         }
     }
 
@@ -112,6 +125,10 @@ impl Error {
             OperationErrorKind::Full(Bound::Disk(_)) if status.replica().is_disk_full => {
                 Self::new(format!("MISCONF {error}")).caused_by(Cause::Unavailable)
             }
+            // These are the core's limits on the bytes of a transaction.
+            OperationErrorKind::Full(Bound::Own(_)) => {
+                Self::new(format!("ERR {error}")).caused_by(Cause::TransactionTooLarge)
+            }
             OperationErrorKind::Removed => Self::new(format!("READONLY {error}")).caused_by(Cause::Unavailable),
             OperationErrorKind::RolledBack => Self::new(format!("TRYAGAIN {error}")).caused_by(Cause::Unavailable),
             _ => Self::new(format!("ERR {error}")).caused_by(Cause::Limit),
@@ -133,7 +150,7 @@ impl Error {
     /// The metric that counts this error.
     pub(super) fn count(&self) -> Count {
         match self.cause {
-            Cause::Command | Cause::Refused | Cause::Limit => Count::RedisCommandError,
+            Cause::Command | Cause::Refused | Cause::Limit | Cause::TransactionTooLarge => Count::RedisCommandError,
             Cause::Denied => Count::RedisDenied,
             Cause::StoreFull | Cause::BuffersFull | Cause::WorkspaceFull => Count::RedisOutOfMemory,
             Cause::Unavailable => Count::RedisUnavailable,

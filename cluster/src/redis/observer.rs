@@ -2,12 +2,13 @@
 
 use rumormill_core::typed::{Key, Kind};
 
+use super::commands::removal::Removal;
 use super::context::{Client, Context, DATABASES, Shared};
 use super::error::{Cause, Error, Result, quoted};
 use super::limits::COLLECTION_KEY_BYTES_MAX;
 use super::parser::Args;
 use super::refusals::find_refusal;
-use super::spec::{Class, Command, Handler};
+use super::spec::{Action, Class, Command, Handler};
 use super::stats::{SLOW_COMMAND, Timer};
 use super::table::lookup;
 use crate::counts::{Count, OTHER_COMMAND};
@@ -49,7 +50,6 @@ pub(super) fn run_handler(cx: &mut Context<'_, '_>, command: &Command, handler: 
 /// Runs a handler whose arguments may exceed a limit.
 #[inline(never)]
 fn run_large(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args: Args<'_>) -> Result {
-    cx.allow_scratch(args.len() * ARGUMENT_BYTES)?;
     let name_bytes_max = name_bytes_max(cx.shared.handle.status().value_bytes_max());
     for (argument, index) in args.skip(1).zip(1..) {
         if argument.len() > name_bytes_max && command.is_name(index) {
@@ -59,6 +59,14 @@ fn run_large(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args
             cx.allow_value(argument.len())?;
         }
     }
+
+    // These two can make a removal run in steps, which rely on the names having been checked.
+    match command.action {
+        Action::Remove(Removal::Keys, _) => cx.removals.add(args.skip(1).len(), cx.shared)?,
+        Action::Remove(Removal::Members(_), _) => cx.removals.add(args.skip(2).len(), cx.shared)?,
+        _ => {}
+    }
+    cx.allow_scratch(args.len() * ARGUMENT_BYTES)?;
 
     if command.class < Class::Write {
         return handler(cx, args);
@@ -121,7 +129,7 @@ pub(super) fn record_refusal(shared: &Shared, client: &Client, args: Args<'_>, e
 /// Like [`record_refusal`] for an exceeded limit, which is logged once for each command.
 #[cold]
 pub(super) fn record_limit(shared: &Shared, command: Option<&'static str>, error: &Error) {
-    if matches!(error.cause, Cause::Limit | Cause::BuffersFull | Cause::WorkspaceFull) {
+    if matches!(error.cause, Cause::Limit | Cause::TransactionTooLarge | Cause::BuffersFull | Cause::WorkspaceFull) {
         shared.handle.counts().refuse(command.unwrap_or(OTHER_COMMAND));
         let is_first = shared.stats.note_refusal(command.unwrap_or(OTHER_COMMAND), error.reason());
         if is_first {

@@ -11,7 +11,7 @@ use rumormill_core::{Member, Receipt};
 
 use super::budget::{Attempts, CommandMemory};
 use super::commands::client::{Wait, allow_watch};
-use super::context::{Client, Context, Restrictions, Settings, Shared, TimeLimit};
+use super::context::{Client, Context, Removals, Restrictions, Settings, Shared, TimeLimit};
 use super::error::{Cause, Error, Result};
 use super::observer::{record_call, record_limit, record_refusal, run_handler};
 use super::parser::{Args, Requests, Skip};
@@ -419,12 +419,16 @@ impl Session {
                 }
                 self.replies.status(b"QUEUED");
             }
+            (Action::Remove(removal, _), None) if self.attempts.is_split => {
+                return self.run_slice(Sliced::Remove(removal), class, args, node);
+            }
             // The usual case: a command such as `GET` or `SET`, outside of `MULTI`.
-            (Action::Run(handler) | Action::Subscribe(handler), None) => {
+            (Action::Run(handler) | Action::Subscribe(handler) | Action::Remove(_, handler), None) => {
                 if self.prepare_write(class, args.size(), node)? == Step::Yield {
                     return Ok(Step::Yield);
                 }
                 admit(class, &self.restrictions)?;
+                self.attempts.may_split = matches!(action, Action::Remove(..));
                 return self.transact(node, |cx| run_handler(cx, command, handler, args));
             }
             (Action::Sliced(command, _), None) => return self.run_slice(command, class, args, node),
@@ -718,6 +722,7 @@ impl Session {
                 shared,
                 restrictions,
                 time_limit: TimeLimit::default(),
+                removals: Removals::new(self.attempts.may_split),
                 scratch_bytes: memory.scratch_bytes,
                 may_scan: self.attempts.may_scan,
                 wall_us: node.now.wall_us.unwrap_or(0),

@@ -1,12 +1,14 @@
-//! Runs `KEYS`, `SCAN`, `FLUSHDB` and `FLUSHALL` in bounded steps, between which the node does other work.
+//! Runs `KEYS`, `SCAN`, `FLUSHDB`, `FLUSHALL` and large removals in bounded steps, between which the node does other
+//! work.
 //!
-//! The steps read committed keys only. The session has waited for its own writes before the first step.
+//! Scans read committed keys only. The session has waited for its own writes before the first step.
 
 use rumormill_core::Receipt;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, View};
 
 use super::commands::listing::{STEP_WORK, ScanOptions, append_if_matching, flushed_databases, scan_page};
+use super::commands::removal::{RemovalProgress, Request};
 use super::context::Client;
 use super::error::{Error, Result};
 use super::glob::Pattern;
@@ -27,13 +29,14 @@ pub(super) struct Progress {
     /// The names that `KEYS` has found, already encoded, and their number.
     names: Replies,
     count: usize,
+    removal: Option<Box<RemovalProgress>>,
     /// The deletions of the previous step. The next step waits for them.
     pub(super) receipt: Option<Receipt>,
 }
 
 impl Progress {
     pub(super) fn memory(&self) -> usize {
-        self.names.bytes.capacity()
+        self.names.bytes.capacity() + self.removal.as_deref().map_or(0, RemovalProgress::memory)
     }
 
     /// Runs the next step. Returns whether it was the last, and has appended the reply.
@@ -45,16 +48,38 @@ impl Progress {
         out: &mut Replies,
         node: &mut JobContext<'_>,
     ) -> Result<bool> {
+        // The command fails if the deletions of the previous step were rolled back.
+        if let Some(receipt) = self.receipt.take() {
+            node.member.is_committed(&receipt).map_err(|error| Error::rejected(error, node.status))?;
+        }
+
         let moved_keys = node.member.store().map.moved_keys();
         if self.moved_keys != moved_keys {
-            *self = Self { moved_keys, receipt: self.receipt, ..Self::default() };
+            // A removal does not depend on slots.
+            *self = Self { moved_keys, removal: self.removal.take(), ..Self::default() };
         }
 
         match command {
             Sliced::Keys => self.keys(args, client, out, node.member.keys(node.now)),
             Sliced::Scan => scan(args, client, out, node),
             Sliced::Flush => self.flush(args, client, out, node),
+            Sliced::Remove(removal) => {
+                let request = Request { removal, args, database: client.database, kept_bytes_max: out.limit / 2 };
+                self.remove(request, out, node)
+            }
         }
+    }
+
+    /// The reply is a step of its own, so that it follows the commit of the last deletions.
+    fn remove(&mut self, request: Request<'_>, out: &mut Replies, node: &mut JobContext<'_>) -> Result<bool> {
+        let removal = self.removal.get_or_insert_default();
+        if let Some(removed) = removal.result() {
+            out.count(removed);
+            return Ok(true);
+        }
+
+        self.receipt = removal.step(request, node)?;
+        Ok(false)
     }
 
     fn keys(&mut self, args: Args<'_>, client: &Client, out: &mut Replies, view: View<'_, Heap>) -> Result<bool> {
@@ -87,12 +112,6 @@ impl Progress {
 
     fn flush(&mut self, args: Args<'_>, client: &Client, out: &mut Replies, node: &mut JobContext<'_>) -> Result<bool> {
         let databases = flushed_databases(client, args)?;
-        let rejected = |error| Error::rejected(error, node.status);
-        // The command fails if the deletions of the previous step were rolled back.
-        if let Some(receipt) = self.receipt.take() {
-            node.member.is_committed(&receipt).map_err(rejected)?;
-        }
-
         let view = node.member.keys(node.now);
         if self.next_slot >= view.slots() {
             out.ok();
@@ -109,7 +128,7 @@ impl Progress {
                 tx.discard(key);
             }
         });
-        self.receipt = Some(receipt.map_err(rejected)?);
+        self.receipt = Some(receipt.map_err(|error| Error::rejected(error, node.status))?);
         Ok(false)
     }
 }

@@ -3,6 +3,7 @@
 use rumormill_core::typed::parse_integer;
 
 use super::commands::channels;
+use super::commands::removal::Removal;
 use super::context::{Client, Context, Restrictions};
 use super::error::{Cause, Error, Result};
 use super::parser::Args;
@@ -58,6 +59,8 @@ pub(super) enum Sliced {
     Keys,
     Scan,
     Flush,
+    /// An [`Action::Remove`] that has turned out too large.
+    Remove(Removal),
 }
 
 /// How a command runs.
@@ -66,6 +69,8 @@ pub(super) enum Action {
     Run(Handler),
     /// The handler is for transactions and scripts.
     Sliced(Sliced, Handler),
+    /// Like `Run`, but takes several steps if it is too large for one, unless it is in a transaction or script.
+    Remove(Removal, Handler),
     /// Changes the subscriptions. It has a reply for each name, so it cannot be in a transaction or script.
     Subscribe(Handler),
     /// Blocks the connection, unless it is in a transaction or script.

@@ -11,6 +11,7 @@ use super::commands::describe::{self, Table};
 use super::commands::expiry::{self, Unit};
 use super::commands::ranges::Order::{Ascending, Descending};
 use super::commands::ranges::{self, By};
+use super::commands::removal::Removal;
 use super::commands::{channels, client, info, keys, listing, monitoring, random, sorted, strings};
 use super::context::Context;
 use super::error::{Cause, Error, Result};
@@ -68,8 +69,8 @@ const STRINGS: &[Command] = &[
 ];
 
 const KEYS: &[Command] = &[
-    run("del", Write, -2, All, keys::del),
-    run("unlink", Write, -2, All, keys::del),
+    removal("del", -2, Removal::Keys, keys::del),
+    removal("unlink", -2, Removal::Keys, keys::del),
     run("exists", Read, -2, All, keys::exists),
     run("type", Read, 2, First, keys::kind),
     run("touch", Read, -2, All, keys::exists),
@@ -106,7 +107,7 @@ const HASHES: &[Command] = &[
     run("hgetall", Read, 2, First, |cx, args| collections::list(cx, args, Contents::Pairs)),
     run("hkeys", Read, 2, First, |cx, args| collections::list(cx, args, Contents::Fields)),
     run("hvals", Read, 2, First, |cx, args| collections::list(cx, args, Contents::Values)),
-    run("hdel", Write, -3, KeyAndMembers, |cx, args| collections::remove(cx, args, Kind::Hash)),
+    removal("hdel", -3, Removal::Members(Kind::Hash), |cx, args| collections::remove(cx, args, Kind::Hash)),
     run("hexists", Read, 3, KeyAndMembers, |cx, args| collections::contains(cx, args, Kind::Hash)),
     run("hlen", Read, 2, First, |cx, args| collections::len(cx, args, Kind::Hash)),
     run("hscan", Read, -3, First, |cx, args| collections::scan(cx, args, Kind::Hash)),
@@ -118,7 +119,7 @@ const HASHES: &[Command] = &[
 
 const SETS: &[Command] = &[
     run("sadd", Grow, -3, KeyAndMembers, collections::sadd),
-    run("srem", Write, -3, KeyAndMembers, |cx, args| collections::remove(cx, args, Kind::Set)),
+    removal("srem", -3, Removal::Members(Kind::Set), |cx, args| collections::remove(cx, args, Kind::Set)),
     run("smembers", Read, 2, First, |cx, args| collections::list(cx, args, Contents::Members)),
     run("sismember", Read, 3, KeyAndMembers, |cx, args| collections::contains(cx, args, Kind::Set)),
     run("smismember", Read, -3, KeyAndMembers, collections::smismember),
@@ -141,7 +142,7 @@ const STORED: Names = Names::Counted { at: 2, has_destination: true };
 const SORTED_SETS: &[Command] = &[
     run("zadd", Grow, -4, KeyAndMembers, sorted::zadd),
     run("zincrby", Grow, 4, KeyAndMembers, sorted::zincrby),
-    run("zrem", Write, -3, KeyAndMembers, |cx, args| collections::remove(cx, args, Kind::SortedSet)),
+    removal("zrem", -3, Removal::Members(Kind::SortedSet), |cx, args| collections::remove(cx, args, Kind::SortedSet)),
     run("zcard", Read, 2, First, |cx, args| collections::len(cx, args, Kind::SortedSet)),
     run("zscore", Read, 3, KeyAndMembers, sorted::zscore),
     run("zmscore", Read, -3, KeyAndMembers, sorted::zmscore),
@@ -156,9 +157,9 @@ const SORTED_SETS: &[Command] = &[
     run("zrangebylex", Read, -4, First, |cx, args| ranges::zrange_by(cx, args, By::Name, Ascending)),
     run("zrevrangebylex", Read, -4, First, |cx, args| ranges::zrange_by(cx, args, By::Name, Descending)),
     run("zrangestore", Grow, -5, Two, ranges::zrangestore),
-    run("zremrangebyrank", Write, 4, First, |cx, args| ranges::remove(cx, args, By::Rank)),
-    run("zremrangebyscore", Write, 4, First, |cx, args| ranges::remove(cx, args, By::Score)),
-    run("zremrangebylex", Write, 4, First, |cx, args| ranges::remove(cx, args, By::Name)),
+    removal("zremrangebyrank", 4, Removal::Range(By::Rank), |cx, args| ranges::remove(cx, args, By::Rank)),
+    removal("zremrangebyscore", 4, Removal::Range(By::Score), |cx, args| ranges::remove(cx, args, By::Score)),
+    removal("zremrangebylex", 4, Removal::Range(By::Name), |cx, args| ranges::remove(cx, args, By::Name)),
     run("zscan", Read, -3, First, |cx, args| collections::scan(cx, args, Kind::SortedSet)),
     run("zrandmember", Read, -2, First, |cx, args| random::members(cx, args, Kind::SortedSet)),
     run("zpopmin", Write, -2, First, |cx, args| sorted::zpop(cx, args, Ascending)).local(),
@@ -237,6 +238,15 @@ const SCRIPTS: &[Command] = &[
 
 const fn run(name: &'static str, class: Class, arity: i8, names: Names, handler: Handler) -> Command {
     Command { names, ..special(name, class, arity, Action::Run(handler)) }
+}
+
+const fn removal(name: &'static str, arity: i8, removal: Removal, handler: Handler) -> Command {
+    let names = match removal {
+        Removal::Keys => All,
+        Removal::Members(_) => KeyAndMembers,
+        Removal::Range(_) => First,
+    };
+    Command { names, ..special(name, Write, arity, Action::Remove(removal, handler)) }
 }
 
 const fn subscription(name: &'static str, arity: i8, names: Names, handler: Handler) -> Command {

@@ -57,6 +57,20 @@ def slow_sizes(excess: int) -> Iterator[Command]:
     yield command("MGET", *["large"] * (63 + excess))
 
 
+def removals() -> Iterator[Command]:
+    """Each of these runs in steps, and leaves a few members at both ends."""
+    count = 67_000
+    names = [f"{at:05}" for at in range(count)]
+    for step, *removal in (
+        (1, "ZREMRANGEBYSCORE", "z", "(9", count - 10),
+        (1, "ZREMRANGEBYRANK", "z", 10, -11),
+        (0, "ZREMRANGEBYLEX", "z", "[00010", f"({count - 10}"),
+        (1, "ZREM", "z", "absent", *names[10:-10], names[10]),
+    ):
+        yield command("ZADD", "z", *(word for at, name in enumerate(names) for word in (at * step, name)))
+        yield from (command(*removal), command("ZRANGE", "z", 0, -1), command("DEL", "z"))
+
+
 def script_sizes(excess: int) -> Iterator[Command]:
     yield command("EVAL", "return 1".ljust(64 * KIB + excess), 0)
     yield from (command("EVAL", SHIFT, 0, 1000 + 1500 * excess), command("EVAL", STRINGS, 0, 1 + 20 * excess))
@@ -83,7 +97,8 @@ def compare_limits(redis_port: int, node_port: int, is_campaign: bool) -> list[s
     """Returns the differences."""
     differences = []
     with closing(Connection(redis_port)) as redis, closing(Connection(node_port)) as node:
-        for commands in (clock(), scans(), sizes(0), sizes(1), *map(slow_sizes, (0, 1) if is_campaign else (1,))):
+        slow = (slow_sizes(0), slow_sizes(1), removals()) if is_campaign else (slow_sizes(1),)
+        for commands in (clock(), scans(), sizes(0), sizes(1), *slow):
             sent = [command("FLUSHALL"), *commands]
             differences += [
                 f"{[word[:30] for word in words[:4]]}: Redis {expected!r:.200}, rumormill {actual!r:.200}"

@@ -79,7 +79,7 @@ pub(super) fn store(cx: &mut Context<'_, '_>, name: &[u8], kind: Kind, members: 
 }
 
 /// What the ends of a range are.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::redis) enum By {
     Rank,
     Score,
@@ -87,7 +87,7 @@ pub(in crate::redis) enum By {
 }
 
 /// The direction in which a command goes through the ranks.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::redis) enum Order {
     Ascending,
     Descending,
@@ -101,7 +101,7 @@ enum Side {
 
 /// One end of a range of names.
 #[derive(Clone, Copy)]
-enum NameBound<'a> {
+pub(super) enum NameBound<'a> {
     First,
     Last,
     Included(&'a [u8]),
@@ -116,6 +116,26 @@ impl<'a> NameBound<'a> {
             [b'[', name @ ..] => Ok(Self::Included(name)),
             [b'(', name @ ..] => Ok(Self::Excluded(name)),
             _ => Err(Error::fixed("ERR min or max not valid string range item")),
+        }
+    }
+
+    /// Whether a range that starts here can include a name.
+    pub(super) fn is_below(self, name: &[u8]) -> bool {
+        match self {
+            Self::First => true,
+            Self::Last => false,
+            Self::Included(bound) => bound <= name,
+            Self::Excluded(bound) => bound < name,
+        }
+    }
+
+    /// Whether a range that ends here can include a name.
+    pub(super) fn is_above(self, name: &[u8]) -> bool {
+        match self {
+            Self::First => false,
+            Self::Last => true,
+            Self::Included(bound) => bound >= name,
+            Self::Excluded(bound) => bound > name,
         }
     }
 
@@ -160,26 +180,34 @@ impl<'a> NameBound<'a> {
     }
 }
 
-enum Span<'a> {
-    /// Both are included. A negative rank counts from the end.
-    Ranks {
-        first: i64,
-        last: i64,
-    },
-    Scores {
-        min: ScoreBound,
-        max: ScoreBound,
-    },
-    Names {
-        min: NameBound<'a>,
-        max: NameBound<'a>,
-    },
+/// Both ranks are included. A negative one counts from the end.
+#[derive(Clone, Copy)]
+pub(super) struct RankSpan {
+    pub(super) first: i64,
+    pub(super) last: i64,
+}
+
+impl RankSpan {
+    /// The ranks that exist in a set of `len` members. The start may exceed the end.
+    pub(super) fn within(self, len: usize) -> Range<usize> {
+        let len = len as i64;
+        let absolute = |rank: i64| if rank < 0 { rank + len } else { rank };
+        let start = absolute(self.first).clamp(0, len);
+        let end = absolute(self.last).saturating_add(1).clamp(0, len);
+        start as usize..end as usize
+    }
+}
+
+pub(super) enum Span<'a> {
+    Ranks(RankSpan),
+    Scores { min: ScoreBound, max: ScoreBound },
+    Names { min: NameBound<'a>, max: NameBound<'a> },
 }
 
 impl<'a> Span<'a> {
-    fn parse(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Self> {
+    pub(super) fn parse(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Self> {
         Ok(match by {
-            By::Rank => Self::Ranks { first: integer(min)?, last: integer(max)? },
+            By::Rank => Self::Ranks(RankSpan { first: integer(min)?, last: integer(max)? }),
             By::Score => Self::Scores { min: ScoreBound::parse(min)?, max: ScoreBound::parse(max)? },
             By::Name => Self::Names { min: NameBound::parse(min)?, max: NameBound::parse(max)? },
         })
@@ -187,13 +215,7 @@ impl<'a> Span<'a> {
 
     fn ranks(&self, ranking: &Ranking<'_>) -> Range<usize> {
         let Range { start, end } = match *self {
-            Self::Ranks { first, last } => {
-                let len = ranking.len() as i64;
-                let absolute = |rank: i64| if rank < 0 { rank + len } else { rank };
-                let start = absolute(first).clamp(0, len);
-                let end = absolute(last).saturating_add(1).clamp(0, len);
-                start as usize..end as usize
-            }
+            Self::Ranks(ranks) => ranks.within(ranking.len()),
             Self::Scores { min, max } => {
                 let count_below = |score| ranking.rank(score, b"");
                 let start = if min.is_excluded { ranking.count_up_to(min.score) } else { count_below(min.score) };
@@ -273,7 +295,7 @@ impl<'a> Query<'a> {
 
     fn ranks(&self, ranking: &Ranking<'_>) -> Range<usize> {
         let ranks = self.span.ranks(ranking);
-        if matches!(self.span, Span::Ranks { .. }) {
+        if matches!(self.span, Span::Ranks(_)) {
             let len = ranking.len();
             return if self.is_reverse { len - ranks.end..len - ranks.start } else { ranks };
         }
@@ -342,8 +364,14 @@ pub(in crate::redis) fn count(cx: &mut Context<'_, '_>, args: Args<'_>, by: By) 
 pub(in crate::redis) fn remove(cx: &mut Context<'_, '_>, args: Args<'_>, by: By) -> Result {
     let key = cx.key(args.get(1));
     let span = Span::parse(by, args.get(2), args.get(3))?;
+    if cx.removals.may_split {
+        Ranking::prepare(cx.tx, &key)?;
+    }
+
     let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
-    let members = copy_ranks(&ranking, span.ranks(&ranking), cx.scratch_bytes)?;
+    let ranks = span.ranks(&ranking);
+    cx.removals.add(ranks.len(), cx.shared)?;
+    let members = copy_ranks(&ranking, ranks, cx.scratch_bytes)?;
 
     let removed = remove_members(cx, &key, &members)?;
     cx.out.count(removed);

@@ -9,19 +9,47 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{self, Found, Key, Kind, Transaction, TypeError};
 
 use super::scores::without_negative_zero;
-use crate::redis::error::Result;
+use crate::redis::error::{Error, Result};
+use crate::redis::limits::ATOMIC_REMOVALS_MAX;
 
 /// A scan sorts one of this many windows of ranks at a time, which takes about two bytes per member of the collection.
 const WINDOWS: usize = 16;
 const SAMPLES_PER_WINDOW: usize = 64;
+/// The members that one call of [`scan_members`] reads.
+const PAGE_MEMBERS: usize = 4_096;
 
-struct Member<'a> {
-    score: f64,
-    name: Cow<'a, [u8]>,
+#[derive(Clone, Debug)]
+pub(super) struct Member<'a> {
+    pub(super) score: f64,
+    pub(super) name: Cow<'a, [u8]>,
 }
 
-fn compare(one: &Member<'_>, other: &Member<'_>) -> Ordering {
+impl<'a> Member<'a> {
+    pub(super) fn new(score: f64, name: Cow<'a, [u8]>) -> Self {
+        Self { score: without_negative_zero(score), name }
+    }
+
+    pub(super) fn into_owned(self) -> Member<'static> {
+        Member { score: self.score, name: self.name.into_owned().into() }
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        size_of::<Self>() + self.name.len()
+    }
+}
+
+/// The order of ranks.
+pub(super) fn compare(one: &Member<'_>, other: &Member<'_>) -> Ordering {
     one.score.total_cmp(&other.score).then_with(|| one.name.cmp(&other.name))
+}
+
+/// A page of a scan, and the cursor of the next one, which is 0 after the last.
+pub(super) fn scan_members<'a>(
+    set: &Found<'a, '_, Heap>,
+    cursor: u64,
+) -> (impl Iterator<Item = Member<'a>> + use<'a>, u64) {
+    let (page, next_cursor) = set.scan_scores(cursor, PAGE_MEMBERS);
+    (page.into_iter().map(|(name, score)| Member::new(score, name.to_bytes())), next_cursor)
 }
 
 /// Has the methods of [`typed::Ranking`].
@@ -64,9 +92,7 @@ impl<'a> Scanned<'a> {
     }
 
     fn members(&self) -> impl Iterator<Item = Member<'a>> {
-        self.found
-            .iter_scores()
-            .map(|(name, score)| Member { score: without_negative_zero(score), name: name.to_bytes() })
+        self.found.iter_scores().map(|(name, score)| Member::new(score, name.to_bytes()))
     }
 
     fn window_of(&self, member: &Member<'_>) -> usize {
@@ -103,6 +129,22 @@ impl<'a> Ranking<'a> {
         Ok(Self::Indexed(tx.ranking(key, kind)?))
     }
 
+    /// Succeeds if [`Ranking::of`] is quick for a sorted set, because the set is small or has an index. Otherwise this
+    /// builds a part of the index, if that fits.
+    pub(super) fn prepare(tx: &mut Transaction<'_, Heap>, key: &Key<'_>) -> Result {
+        let is_large = tx.get(key).is_some_and(|found| found.len_at_most() > ATOMIC_REMOVALS_MAX);
+        if !is_large {
+            return Ok(());
+        }
+
+        match tx.prepare_ranking(key, Kind::SortedSet) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Error::INDEX_INCOMPLETE),
+            Err(TypeError::OutOfMemory) => Err(Error::NEEDS_STEPS),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Indexed(index) => index.len(),
@@ -119,7 +161,7 @@ impl<'a> Ranking<'a> {
         match self {
             Self::Indexed(index) => index.rank(score, name),
             Self::Scanned(scanned) => {
-                let wanted = Member { score: without_negative_zero(score), name: name.into() };
+                let wanted = Member::new(score, name.into());
                 scanned.members().filter(|member| compare(member, &wanted).is_lt()).count()
             }
         }

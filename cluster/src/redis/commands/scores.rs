@@ -38,6 +38,16 @@ impl ScoreBound {
         let score = score.ok_or(Error::fixed("ERR min or max is not a float"))?;
         Ok(Self { score, is_excluded: text.starts_with(b"(") })
     }
+
+    /// Whether a range that starts here can include a score.
+    pub(super) fn is_below(self, score: f64) -> bool {
+        if self.is_excluded { self.score < score } else { self.score <= score }
+    }
+
+    /// Whether a range that ends here can include a score.
+    pub(super) fn is_above(self, score: f64) -> bool {
+        if self.is_excluded { self.score > score } else { self.score >= score }
+    }
 }
 
 /// A score with 17 significant digits, without trailing zeros.

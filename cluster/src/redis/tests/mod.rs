@@ -10,6 +10,7 @@ mod monitoring;
 mod parsing;
 mod primary;
 mod pubsub;
+mod removals;
 mod replies;
 #[cfg(feature = "redis-scripts")]
 mod scripts;

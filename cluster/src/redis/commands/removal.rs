@@ -1,0 +1,264 @@
+//! Runs a removal that is too large for one transaction in bounded steps, between which the node does other work.
+//!
+//! A command gets here only after its handler has failed without a change, so its arguments are valid. A step takes
+//! about as much memory as a write of 1 MiB, which the workspace always has, so it is never refused for memory.
+//!
+//! A range is removed by scanning its sorted set once. Unlike taking the lowest members from the index, that needs no
+//! memory, and ends even while other clients keep adding members to the range.
+
+use rumormill_core::Receipt;
+use rumormill_core::storage::Heap;
+use rumormill_core::typed::{Found, Key, Kind, Transaction, TypeError};
+
+use super::ranges::{By, Span};
+use super::rank_bounds::RankBounds;
+use super::ranking::{Member, scan_members};
+use crate::keyspace::Budget;
+use crate::redis::budget::CommandMemory;
+use crate::redis::error::{Error, Result};
+use crate::redis::limits::ATOMIC_REMOVALS_MAX;
+use crate::redis::parser::Args;
+use crate::replica::JobContext;
+
+/// The memory of a selected name besides its bytes: its place in a growing list, and the allocator's header.
+const NAME_OVERHEAD_BYTES: usize = 48;
+
+/// What a command removes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::redis) enum Removal {
+    /// The keys that it lists.
+    Keys,
+    /// The fields or members that it lists after a key.
+    Members(Kind),
+    /// A range of a sorted set.
+    Range(By),
+}
+
+/// The command, as each step sees it.
+#[derive(Clone, Copy)]
+pub(in crate::redis) struct Request<'a> {
+    pub(in crate::redis) removal: Removal,
+    pub(in crate::redis) args: Args<'a>,
+    pub(in crate::redis) database: u8,
+    /// The memory that the connection may keep between steps.
+    pub(in crate::redis) kept_bytes_max: usize,
+}
+
+/// The state of a removal between its steps.
+#[derive(Debug, Default)]
+pub(in crate::redis) struct RemovalProgress {
+    removed: usize,
+    is_finished: bool,
+    /// The number of listed names that earlier steps have handled.
+    listed: usize,
+    /// Only for a range of ranks.
+    bounds: RankBounds,
+    selection: Selection,
+}
+
+/// The members that the scan has found in the range, and that are not removed yet.
+#[derive(Debug, Default)]
+struct Selection {
+    names: Vec<Box<[u8]>>,
+    bytes: usize,
+    cursor: u64,
+    is_scan_complete: bool,
+    /// Until this is set, the names are kept for one transaction at the end of the scan. A small range of a set without
+    /// an index thus disappears all at once.
+    is_split: bool,
+}
+
+impl Selection {
+    fn needs_page(&self) -> bool {
+        !self.is_scan_complete && (!self.is_split || self.names.is_empty())
+    }
+
+    fn scan_page(&mut self, set: &Found<'_, '_, Heap>, bytes_max: usize, is_in_range: impl Fn(&Member<'_>) -> bool) {
+        let (page, next_cursor) = scan_members(set, self.cursor);
+        self.cursor = next_cursor;
+        self.is_scan_complete = next_cursor == 0;
+
+        for member in page.filter(is_in_range) {
+            self.bytes += NAME_OVERHEAD_BYTES + member.name.len();
+            self.names.push(member.name.into());
+        }
+        self.is_split |= self.names.len() > ATOMIC_REMOVALS_MAX || self.bytes > bytes_max;
+    }
+
+    /// The names that the next transaction removes. They are the last ones.
+    fn next_names(&self, key_bytes: usize) -> &[Box<[u8]>] {
+        if !self.is_split {
+            return &self.names;
+        }
+        let count = names_in_step(self.names.iter().rev().map(|name| key_bytes + name.len()));
+        &self.names[self.names.len() - count..]
+    }
+
+    fn drop_last(&mut self, count: usize) {
+        for name in self.names.drain(self.names.len() - count..) {
+            self.bytes -= NAME_OVERHEAD_BYTES + name.len();
+        }
+        if self.names.is_empty() {
+            self.names = Vec::new();
+        }
+    }
+}
+
+/// How many entries of these sizes one step removes. That is at least one, if there is any.
+fn names_in_step(entry_bytes: impl Iterator<Item = usize>) -> usize {
+    let mut budget = Budget::new();
+    let mut count = 0;
+    for bytes in entry_bytes {
+        if budget.is_spent() {
+            break;
+        }
+        budget.spend(1, bytes);
+        count += 1;
+    }
+    count
+}
+
+impl RemovalProgress {
+    pub(in crate::redis) fn memory(&self) -> usize {
+        self.selection.bytes + self.bounds.memory()
+    }
+
+    /// The number of removed keys or members, once no step is left.
+    pub(in crate::redis) fn result(&self) -> Option<usize> {
+        self.is_finished.then_some(self.removed)
+    }
+
+    /// Runs the next step. Returns its receipt, if it was a transaction.
+    pub(in crate::redis) fn step(
+        &mut self,
+        request: Request<'_>,
+        node: &mut JobContext<'_>,
+    ) -> Result<Option<Receipt>> {
+        let Request { removal, args, database, kept_bytes_max } = request;
+        let key = Key::new(database, args.get(1));
+        let receipt = match removal {
+            Removal::Keys => {
+                let delete = |tx: &mut Transaction<'_, Heap>, name: &[u8]| {
+                    let existed = tx.delete(&Key::new(database, name));
+                    Ok(usize::from(existed))
+                };
+                self.remove_listed(args.tail(1), 0, node, delete)?
+            }
+            Removal::Members(kind) => {
+                let remove = |tx: &mut Transaction<'_, Heap>, name: &[u8]| tx.remove(&key, kind, [name]);
+                self.remove_listed(args.tail(2), key.as_str().len(), node, remove)?
+            }
+            Removal::Range(by) => {
+                let span = Span::parse(by, args.get(2), args.get(3))?;
+                return self.step_through_range(&key, &span, kept_bytes_max, node);
+            }
+        };
+        Ok(Some(receipt))
+    }
+
+    /// Removes the next of `names`. The entry of each repeats a key of `key_bytes`.
+    fn remove_listed(
+        &mut self,
+        names: Args<'_>,
+        key_bytes: usize,
+        node: &mut JobContext<'_>,
+        remove: impl Fn(&mut Transaction<'_, Heap>, &[u8]) -> std::result::Result<usize, TypeError>,
+    ) -> Result<Receipt> {
+        let left = names.skip(self.listed);
+        let count = names_in_step(left.clone().map(|name| key_bytes + name.len()));
+
+        let (removed, receipt) = node.member.transact(node.now, |tx| -> Result<usize> {
+            let mut removed = 0;
+            for name in left.take(count) {
+                removed += remove(tx, name)?;
+            }
+            Ok(removed)
+        });
+        let receipt = receipt.map_err(|error| Error::rejected(error, node.status))?;
+
+        self.removed += removed?;
+        self.listed += count;
+        self.is_finished = self.listed == names.len();
+        Ok(receipt)
+    }
+
+    fn step_through_range(
+        &mut self,
+        key: &Key<'_>,
+        span: &Span<'_>,
+        kept_bytes_max: usize,
+        node: &mut JobContext<'_>,
+    ) -> Result<Option<Receipt>> {
+        if let Span::Ranks(ranks) = span
+            && !self.bounds.are_known()
+        {
+            return self.bounds.search(key, *ranks, node);
+        }
+
+        let mut receipt = None;
+        if self.selection.needs_page() {
+            // A write that still waits for the disk is concurrent with the command, so the scan need not see it.
+            let set = node.member.keys(node.now).get(key);
+            let Some(set) = set.filter(|set| self.bounds.apply_to(set)) else {
+                // The set was deleted or replaced, together with its range.
+                self.is_finished = true;
+                return Ok(None);
+            };
+            self.selection.scan_page(&set, kept_bytes_max, |member| is_in_range(member, span, &self.bounds));
+        } else {
+            receipt = self.remove_selected(key, span, node)?;
+        }
+
+        self.is_finished = self.selection.is_scan_complete && self.selection.names.is_empty();
+        Ok(receipt)
+    }
+
+    fn remove_selected(
+        &mut self,
+        key: &Key<'_>,
+        span: &Span<'_>,
+        node: &mut JobContext<'_>,
+    ) -> Result<Option<Receipt>> {
+        let names = self.selection.next_names(key.as_str().len());
+        let count = names.len();
+        let memory_max = if self.selection.is_split { usize::MAX } else { CommandMemory::of(node).total_bytes };
+
+        let (removed, receipt) = node.member.transact(node.now, |tx| {
+            let Some(set) = tx.get(key).filter(|set| self.bounds.apply_to(set)) else { return Ok(0) };
+
+            // Another client may have changed a score since the scan. Such a member must not be lost.
+            let is_still_in_range = |name: &&[u8]| {
+                set.score(name)
+                    .is_some_and(|score| is_in_range(&Member::new(score, (*name).into()), span, &self.bounds))
+            };
+            let names: Vec<_> = names.iter().map(|name| &name[..]).filter(is_still_in_range).collect();
+
+            // No removal evicts anything.
+            let is_evicting = false;
+            tx.limit_memory(memory_max, is_evicting);
+            tx.remove(key, Kind::SortedSet, names)
+        });
+
+        match receipt {
+            Ok(receipt) => {
+                self.removed += removed?;
+                self.selection.drop_last(count);
+                Ok(Some(receipt))
+            }
+            // If the size was not the cause, the next step meets the same error.
+            Err(_) if !self.selection.is_split => {
+                self.selection.is_split = true;
+                Ok(None)
+            }
+            Err(error) => Err(Error::rejected(error, node.status)),
+        }
+    }
+}
+
+fn is_in_range(member: &Member<'_>, span: &Span<'_>, bounds: &RankBounds) -> bool {
+    match span {
+        Span::Ranks(_) => bounds.contain(member),
+        Span::Scores { min, max } => min.is_below(member.score) && max.is_above(member.score),
+        Span::Names { min, max } => min.is_below(&member.name) && max.is_above(&member.name),
+    }
+}
