@@ -130,7 +130,8 @@ def main() -> int:
     options = ("--redis-primary", "majority") if args.primary else ()
     products = [Product(RUMORMILL, str(args.bin.resolve()), options), Product(REDIS, "redis-server")]
     meets_target = True
-    print("| command | removed | server | reply, s | CPU per member, µs | longest wait, ms |\n|---|---|---|---|---|---|")
+    print("| command | removed | server | reply, s | CPU per member, µs | longest wait, ms |")
+    print("|---|---|---|---|---|---|")
     for command in args.commands:
         for members in args.members:
             removed = members if command == "DEL" else members * 7 // 8
