@@ -85,6 +85,7 @@ mod tests {
 
     use super::*;
 
+    /// The obvious implementation, which takes exponential time.
     fn backtracking(pattern: &[u8], name: &[u8]) -> bool {
         match (pattern, name) {
             ([b'*', rest @ ..], _) => (0..=name.len()).any(|skipped| backtracking(rest, &name[skipped..])),
@@ -110,8 +111,11 @@ mod tests {
             let matches = |name: &str| matches(pattern.as_bytes(), name.as_bytes());
             assert!(matches(matching) && !matches(other), "{pattern}");
         }
+
         // With backtracking into every star, this would not terminate.
         assert_eq!(Pattern(("a*".repeat(100) + "b").as_bytes()).matches(&[b'a'; 1_000]), Ok(false));
+
+        // These need more than 10,000 comparisons.
         for slow in [format!("*{}b", "a".repeat(100)), format!("*[{}]", "b".repeat(100))] {
             assert_eq!(matches_within(slow.as_bytes(), &[b'a'; 1_000], &mut 10_000), None);
         }
@@ -120,7 +124,8 @@ mod tests {
     proptest! {
         #[test]
         fn backtracking_to_the_last_star_suffices(pattern in r"[ab*?\[\]^\\-]{0,7}", name in "[ab]{0,6}") {
-            let (pattern, name) = (pattern.as_bytes(), name.as_bytes());
+            let pattern = pattern.as_bytes();
+            let name = name.as_bytes();
             prop_assert_eq!(matches(pattern, name), backtracking(pattern, name));
         }
     }

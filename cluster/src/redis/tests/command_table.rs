@@ -22,8 +22,8 @@ fn the_documented_commands_are_those_of_the_table() {
         let members = rows(GROUPS).filter(|(group, command)| group.title == title && !command.is_local);
         table += &documented_row(title, members.map(|(_, command)| command));
     }
-    table +=
-        &documented_row("with `--redis-local-nx`", rows(GROUPS).map(|(_, it)| it).filter(|command| command.is_local));
+    let local_commands = rows(GROUPS).map(|(_, command)| command).filter(|command| command.is_local);
+    table += &documented_row("with `--redis-local-nx`", local_commands);
 
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/redis.md");
     let page = std::fs::read_to_string(path).unwrap();

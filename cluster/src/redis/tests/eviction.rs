@@ -2,38 +2,34 @@
 
 use std::time::Duration;
 
-use rumormill_core::FEATURE_LEVEL_MAX;
-use rumormill_core::storage::{Heap, Storage as _};
 use tokio::time::sleep;
 
-use super::{Client, Server};
+use super::memory::set_budget;
+use super::{Client, START_US, Server, key_of};
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::identity::Identity;
 use crate::memory::eviction::Policy;
-use crate::memory::{Memory, MemoryOptions};
 use crate::redis::context::RedisConfig;
 use crate::supervisor::Shutdown;
 use crate::transport::memory::Network;
 
-const BUDGET_BYTES: usize = 32 << 20;
+const BUDGET_MIB: usize = 32;
 const PAGE_BYTES: usize = 8_000;
 const SESSIONS: usize = 300;
 /// The pages that nearly fill the store, without causing an eviction.
 const FITTING_PAGES: usize = 1_775;
 
 async fn start(network: &Network, number: u16, policy: Policy) -> Server {
-    start_at(network, number, policy, 1_800_000_000_000_000).await
+    start_at(network, number, policy, START_US).await
 }
 
 async fn start_at(network: &Network, number: u16, policy: Policy, wall_us: u64) -> Server {
     let configure = |config: &mut Config| {
-        let (options, mut limits) =
-            (MemoryOptions { max_memory: Some(BUDGET_BYTES), ..Default::default() }, Heap::LIMITS);
-        (config.memory, config.eviction) = (Some(Memory::derive(options, &mut limits)), policy);
-        (config.core.limits, config.core.feature_level) = (Some(limits), FEATURE_LEVEL_MAX);
-        (config.core.config.strategy, config.core.adaptive_interval) = (rumormill_core::Strategy::Relay, true);
-        (config.clock, config.core.config.incarnation) = (Clock::simulated(wall_us), wall_us);
+        set_budget(config, BUDGET_MIB, policy);
+        config.core.config.strategy = rumormill_core::Strategy::Relay;
+        config.core.adaptive_interval = true;
+        config.clock = Clock::simulated(wall_us);
+        config.core.config.incarnation = wall_us;
     };
     Server::start_in(network, number, RedisConfig::default(), 16 << 20, configure).await
 }
@@ -44,11 +40,7 @@ async fn three_nodes(network: &Network, policy: Policy) -> [Server; 3] {
     nodes
 }
 
-fn key_of(name: &str) -> crate::transport::Key {
-    Identity::derived("a secret that only a test uses", name).unwrap().public()
-}
-
-/// Sends a command for each session, and expects the same reply to all.
+/// Sends a command for each session, whose key replaces `#`, and expects the same reply to all.
 async fn for_sessions(client: &mut Client, command: &str, reply: &str) {
     let case = |number| format!("{} => {reply}\n", command.replace('#', &format!("session:{number}")));
     client.expect(&(0..SESSIONS).map(case).collect::<String>()).await;
@@ -63,12 +55,17 @@ async fn write_pages(client: &mut Client, prefix: &str, count: usize) {
 
 /// Writes `budgets` times the budget in cold pages, and reads all sessions every 200 pages.
 async fn flood(reader: &Server, writer: &Server, budgets: usize) {
-    let (mut reader, mut writer) = (reader.connect(), writer.connect());
-    for round in 0..budgets * BUDGET_BYTES / PAGE_BYTES / 200 {
-        write_pages(&mut writer, &round.to_string(), 200).await;
+    const PAGES_PER_ROUND: usize = 200;
+
+    let mut reader = reader.connect();
+    let mut writer = writer.connect();
+    let pages = budgets * (BUDGET_MIB << 20) / PAGE_BYTES;
+    for round in 0..pages / PAGES_PER_ROUND {
+        write_pages(&mut writer, &round.to_string(), PAGES_PER_ROUND).await;
         for_sessions(&mut reader, "GET #", "ada").await;
         sleep(Duration::from_millis(100)).await;
     }
+
     for_sessions(&mut writer, "EXISTS #", ":1").await;
 }
 
@@ -78,7 +75,9 @@ async fn sessions_that_another_node_reads_survive_a_flood_of_cold_pages() {
     let network = Network::default();
     let [one, two, three] = three_nodes(&network, Policy::AllKeysLru).await;
     for_sessions(&mut one.connect(), "SET # ada EX 1800", "+OK").await;
+
     flood(&one, &two, 3).await;
+
     let evicted = [&one, &two, &three].map(|server| server.node.handle().counts().evicted_keys());
     assert!(evicted[0] == 0 && evicted[1] > 9_000 && evicted[2] == 0, "only the writer should evict: {evicted:?}");
 }
@@ -89,6 +88,7 @@ async fn sessions_also_survive_while_the_third_node_is_down() {
     let network = Network::default();
     let [one, two, _three] = three_nodes(&network, Policy::VolatileLru).await;
     for_sessions(&mut one.connect(), "SET # ada EX 1800", "+OK").await;
+
     network.kill(key_of("n3"));
     flood(&one, &two, 3).await;
 }
@@ -96,18 +96,23 @@ async fn sessions_also_survive_while_the_third_node_is_down() {
 #[tokio::test(start_paused = true)]
 async fn a_restarted_writer_knows_which_keys_were_used_before_it_started() {
     let network = Network::default();
-    let (one, two) = (start(&network, 1, Policy::AllKeysLru).await, start(&network, 2, Policy::AllKeysLru).await);
+    let one = start(&network, 1, Policy::AllKeysLru).await;
+    let two = start(&network, 2, Policy::AllKeysLru).await;
+
+    // The sessions are the oldest keys, but were read last.
     let mut client = one.connect();
     for_sessions(&mut client, "SET # ada", "+OK").await;
     write_pages(&mut client, "old", FITTING_PAGES).await;
     sleep(Duration::from_secs(20)).await;
     for_sessions(&mut client, "GET #", "ada").await;
+
     two.node.shut_down(Shutdown::Stop);
     two.node.handle().status().stopped().await.unwrap();
-
-    let now_us = client.ask(&[b"TIME"]).await.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * 1_000_000;
-    let two = start_at(&network, 2, Policy::AllKeysLru, now_us + 1_000_000).await;
+    let time = client.ask(&[b"TIME"]).await;
+    let now_s: u64 = time.split(' ').nth(1).unwrap().parse().unwrap();
+    let two = start_at(&network, 2, Policy::AllKeysLru, (now_s + 1) * 1_000_000).await;
     sleep(Duration::from_secs(10)).await;
+
     write_pages(&mut two.connect(), "new", 1_000).await;
     assert!(two.node.handle().counts().evicted_keys() > 500);
     for_sessions(&mut two.connect(), "EXISTS #", ":1").await;
@@ -120,14 +125,19 @@ async fn two_full_sides_of_a_partition_converge_without_further_writes() {
     network.cut_off(key_of("n3"));
     write_pages(&mut nodes[0].connect(), "left", FITTING_PAGES).await;
     write_pages(&mut nodes[2].connect(), "right", FITTING_PAGES).await;
+
+    // Together, the two sides have twice what fits.
     network.heal_all();
     sleep(Duration::from_secs(120)).await;
+
     let mut states = Vec::new();
     for node in &nodes {
         let state = node.node.handle().read(|member, _| (member.digest(), member.store().map.live_fraction()));
         states.push(state.await.unwrap());
     }
-    assert!(states.iter().all(|state| *state == states[0] && (0.5..0.95).contains(&state.1)), "{states:?}");
+    let (_, live_fraction) = states[0];
+    assert!(states.iter().all(|state| *state == states[0]), "{states:?}");
+    assert!((0.5..0.95).contains(&live_fraction), "{states:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -135,6 +145,8 @@ async fn volatile_ttl_spares_the_window_of_a_rate_limit() {
     let server = start(&Network::default(), 1, Policy::VolatileTtl).await;
     let mut client = server.connect();
     write_pages(&mut client, "old", 2_500).await;
+
+    // The store is full, so each page evicts a key. The window has the earliest deadline.
     for hit in 1..=150 {
         client.expect(&format!("INCR limit => :{hit}\nEXPIRE limit 60 NX => :...")).await;
         write_pages(&mut client, &hit.to_string(), 1).await;
@@ -144,14 +156,17 @@ async fn volatile_ttl_spares_the_window_of_a_rate_limit() {
 #[tokio::test(start_paused = true)]
 async fn volatile_lru_keeps_keys_without_a_ttl_and_reports_a_full_store() {
     let server = start(&Network::default(), 1, Policy::VolatileLru).await;
-    let (mut client, mut stored) = (server.connect(), 0);
+    let mut client = server.connect();
     write_pages(&mut client, "cold", 100).await;
+
+    let mut stored = 0;
     let refusal = loop {
         match client.ask(&[b"SET", stored.to_string().as_bytes(), &[b'x'; PAGE_BYTES]]).await {
             reply if reply == "+OK" => stored += 1,
             refusal => break refusal,
         }
     };
+
     assert!(refusal.starts_with("-OOM") && refusal.contains("no key with a TTL is left"), "{refusal}");
     client
         .expect(&format!("DBSIZE => :{stored}\nCONFIG GET maxmemory-policy => *2 maxmemory-policy volatile-lru"))
@@ -164,13 +179,16 @@ async fn volatile_lru_keeps_keys_without_a_ttl_and_reports_a_full_store() {
 async fn hashes_are_evicted_whole_and_stay_while_they_are_updated() {
     let server = start(&Network::default(), 1, Policy::AllKeysLru).await;
     let mut client = server.connect();
+
     for round in 0..30 {
         client.expect(&format!("HSET hot {round} v => :1")).await;
         for number in 0..100 {
-            let (key, value) = (format!("cold:{round}:{number}"), [b'x'; PAGE_BYTES]);
+            let key = format!("cold:{round}:{number}");
+            let value = [b'x'; PAGE_BYTES];
             assert_eq!(client.ask(&[b"HSET", key.as_bytes(), b"a", &value, b"b", &value]).await, ":2");
         }
         sleep(Duration::from_millis(100)).await;
     }
+
     client.expect("HLEN hot => :30\nHLEN cold:0:0 => :0\nHLEN cold:29:0 => :2").await;
 }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{JoinAll, join_all};
 use rumormill_core::FEATURE_LEVEL_MAX;
 use rumormill_core::storage::{Heap, Storage as _};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::{Client, Server, encode};
@@ -16,6 +18,8 @@ use crate::redis::context::{RedisConfig, Shared};
 use crate::transport::memory::Network;
 
 const MIB: usize = 1 << 20;
+/// The size of a member that [`write_board`] writes.
+const MEMBER_BYTES: usize = 10_000;
 
 /// Configures `--max-memory` and `--eviction`, and allows the highest feature level.
 pub(super) fn set_budget(config: &mut Config, budget_mib: usize, policy: Policy) {
@@ -33,6 +37,8 @@ pub(super) async fn start(budget_mib: usize, policy: Policy) -> (Server, Client)
     let mut server = Server::start_in(&Network::default(), 1, RedisConfig::default(), 0, configure).await;
     let redis = RedisConfig { runs_scripts: true, local_nx: vec!["*".into()], ..RedisConfig::default() };
     server.shared = Arc::new(Shared::new(server.node.handle().clone(), redis));
+
+    // A lone node switches to feature level 2 with its first sorted set.
     let mut client = server.connect();
     client.expect("ZADD level-2 1 a => :1").await;
     (server, client)
@@ -45,10 +51,10 @@ pub(super) async fn write_pages(client: &mut Client, count: usize) {
     }
 }
 
-/// Writes a sorted set whose members have 10 kB.
+/// Writes a sorted set of long members, which all have the score 1.
 async fn write_board(client: &mut Client, key: &str, members: usize) {
     for number in 0..members {
-        let member = format!("{number:010}").repeat(1_000);
+        let member = format!("{number:010}").repeat(MEMBER_BYTES / 10);
         assert_eq!(client.ask(&[b"ZADD", key.as_bytes(), b"1", member.as_bytes()]).await, ":1");
     }
 }
@@ -65,16 +71,17 @@ async fn indexes_use_idle_memory_and_give_way_to_buffers_and_data() {
     write_board(&mut client, "b", 700).await;
     write_pages(&mut client, 150).await;
     client.expect(reads).await;
-    assert!(index_bytes(&server).await > 14_000_000, "both indexes should fit in memory");
+    assert!(index_bytes(&server).await > 2 * 700 * MEMBER_BYTES, "both indexes should fit in memory");
 
     // Nothing else may wake the replica task.
     sleep(Duration::from_millis(30_100)).await;
     let mut buffers = Reservation::new(&server.shared.pool, Direction::Input);
     buffers.set(server.shared.pool.size());
     sleep(Duration::from_millis(1)).await;
-    assert!(index_bytes(&server).await < 8_000_000);
+    assert!(index_bytes(&server).await < 800 * MEMBER_BYTES, "at most one index should be left");
     drop(buffers);
 
+    // The indexes are built again, and give way to data before any key is evicted.
     client.expect(reads).await;
     write_pages(&mut client, 230).await;
     assert_eq!(server.node.handle().counts().evicted_keys(), 0);
@@ -84,6 +91,7 @@ async fn indexes_use_idle_memory_and_give_way_to_buffers_and_data() {
 async fn a_command_that_cannot_fit_is_refused_and_changes_nothing() {
     let (_server, mut client) = start(32, Policy::NoEviction).await;
     write_board(&mut client, "a", 780).await;
+
     let cases = "ZUNION 1 a => -OOM the command needs more memory...
         COPY a b => -OOM the command needs more memory...
         ZCARD a => :780
@@ -97,6 +105,8 @@ async fn a_command_that_cannot_fit_is_refused_and_changes_nothing() {
 async fn a_sorted_set_whose_index_does_not_fit_can_be_read_and_trimmed() {
     let (server, mut client) = start(32, Policy::NoEviction).await;
     write_board(&mut client, "a", 780).await;
+
+    // These short members rank after the long ones, two for each score.
     let members: String = (0..300).map(|at| format!(" {} {at:03}", 2 + at / 2)).collect();
     let reversed: String = (0..300).rev().map(|at| format!(" {at:03}")).collect();
     let cases = format!(
@@ -108,6 +118,7 @@ async fn a_sorted_set_whose_index_does_not_fit_can_be_read_and_trimmed() {
         ZREMRANGEBYRANK a 781 -2 => :298
         ZRANGEBYSCORE a (1 +inf => *2 000 299"
     );
+
     client.expect(&cases).await;
     assert_eq!(index_bytes(&server).await, 0);
 }
@@ -125,31 +136,42 @@ async fn a_full_cache_evicts_for_what_a_command_writes() {
     write_pages(&mut client, 150).await;
     sleep(Duration::from_secs(1)).await;
     write_board(&mut client, "a", 250).await;
+
     client.expect("MULTI => +OK\nRENAME a b => +QUEUED\nSELECT 1 => +QUEUED\nEXEC => *2 +OK +OK").await;
+
     client.expect("SELECT 0 => +OK\nZCARD a => :0\nZCARD b => :250").await;
-    assert!(server.node.handle().counts().evicted_keys() < 60);
+    assert!(server.node.handle().counts().evicted_keys() < 60, "most of the 150 pages should stay");
+}
+
+/// Sends a request on four new connections at once. Each task returns the length of its reply.
+fn ask_concurrently(server: &Server, request: &[u8]) -> JoinAll<JoinHandle<usize>> {
+    let mut tasks = Vec::new();
+    for _ in 0..4 {
+        let mut client = server.connect();
+        let request = request.to_vec();
+        tasks.push(tokio::spawn(async move {
+            client.send(request).await;
+            client.reply().await.len()
+        }));
+    }
+    join_all(tasks)
 }
 
 #[tokio::test(start_paused = true)]
 async fn large_requests_and_replies_take_turns() {
+    // Unread replies take all of the pool, except for one value of 1 MiB.
     let (server, _) = start(32, Policy::NoEviction).await;
     let mut unread = Reservation::new(&server.shared.pool, Direction::Output);
-    while unread.try_set(unread.bytes() + 4_096) {}
-    let ask_all = |request: Vec<u8>| {
-        futures_util::future::join_all((0..4).map(|_| (server.connect(), request.clone())).map(
-            |(mut client, request)| {
-                tokio::spawn(async move {
-                    client.send(request).await;
-                    client.reply().await.len()
-                })
-            },
-        ))
-    };
-    // The value takes 1 MiB from the pool.
+    let mut fits = true;
+    while fits {
+        fits = unread.try_set(unread.bytes() + 4_096);
+    }
     unread.set(unread.bytes() - MIB - MIB / 4);
-    let writes = ask_all(encode(&[b"SET", b"a", &vec![b'v'; MIB]])).await;
-    assert!(writes.iter().all(|len| matches!(len, Ok(3))), "{writes:?}");
-    let reads = ask_all(encode(&[b"GET", b"a"]));
+
+    let writes = ask_concurrently(&server, &encode(&[b"SET", b"a", &vec![b'v'; MIB]])).await;
+    assert!(writes.iter().all(|len| len.as_ref().is_ok_and(|len| *len == "+OK".len())), "{writes:?}");
+
+    let reads = ask_concurrently(&server, &encode(&[b"GET", b"a"]));
     sleep(Duration::from_millis(100)).await;
     drop(unread);
     assert!(reads.await.iter().all(|len| matches!(len, Ok(MIB))));
@@ -162,8 +184,11 @@ async fn data_takes_the_memory_of_unread_replies() {
     let mut stalled = server.connect();
     stalled.send(format!("MGET{}\r\n", " page:0".repeat(70))).await;
     sleep(Duration::from_secs(2)).await;
-    assert!(server.shared.pool.used() > 6 * MIB);
+    assert!(server.shared.pool.used() > 6 * MIB, "the pool should have the reply of 7 MB");
+
+    // These nearly fill the store.
     write_pages(&mut client, 140).await;
+
     assert!(server.shared.pool.used() < MIB);
 }
 
@@ -172,9 +197,12 @@ async fn a_collection_of_several_pages_is_read_completely() {
     let (_server, mut client) = start(64, Policy::NoEviction).await;
     let members: String = (0..5_000).map(|member| format!(" {member}")).collect();
     client.expect(&format!("SADD s{members} => :5000\nSINTERCARD 1 s => :5000")).await;
+
     for request in ["SMEMBERS s\r\n", "SRANDMEMBER s 6000\r\n"] {
         client.send(request).await;
-        let mut listed: Vec<u32> = client.reply().await.split(' ').skip(1).map(|it| it.parse().unwrap()).collect();
+        let reply = client.reply().await;
+
+        let mut listed: Vec<u32> = reply.split(' ').skip(1).map(|member| member.parse().unwrap()).collect();
         listed.sort_unstable();
         assert!(listed.into_iter().eq(0..5_000), "{request}");
     }
@@ -185,6 +213,7 @@ async fn a_failed_transaction_leaves_the_connection_as_it_was() {
     let (_server, mut client) = start(32, Policy::NoEviction).await;
     write_board(&mut client, "a", 200).await;
     write_pages(&mut client, 133).await;
+
     // The first fails at its commit, and the second before it.
     for failing in ["COPY a b", "SETRANGE c 2000000 x"] {
         let cases = format!(
@@ -207,6 +236,7 @@ async fn strand_key(client: &mut Client, free_slots: usize) {
         client.expect(&format!("MSET {} x => +OK", keys.join(" x "))).await;
     }
     client.expect("SET last x => +OK").await;
+
     for keys in keys.chunks(1_000) {
         client.expect(&format!("DEL {} => :1000", keys.join(" "))).await;
     }
@@ -219,13 +249,17 @@ async fn a_scan_finds_a_key_that_moves_behind_it() {
     for (command, reply, left) in [("KEYS la*", "*1 last", "*1 last"), ("FLUSHDB", "+OK", "*0")] {
         let (server, mut client) = start(32, Policy::NoEviction).await;
         strand_key(&mut client, 20_000).await;
+
+        // The writer prepares a value that needs the memory of the free slots, and so compacts them.
         let mut writer = server.connect();
         writer.expect(&format!("{scan} => *2 0 *1 last\nSELECT 1 => +OK")).await;
         write_pages(&mut writer, 150).await;
         writer.expect("MULTI => +OK").await;
         assert_eq!(writer.ask(&[b"SET", b"large", &vec![b'x'; 800_000]]).await, "+QUEUED");
+
         let case = format!("{command} => {reply}");
         tokio::join!(biased; client.expect(&case), writer.expect("EXEC => *1 +OK"));
+
         client.expect(&format!("{scan} => *2 0 {left}")).await;
         sleep(Duration::from_millis(50)).await;
         // A compaction ends when less than one batch of slots is free.

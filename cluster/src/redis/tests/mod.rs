@@ -33,11 +33,43 @@ use crate::memory::pool::Pool;
 use crate::redis::connection::serve;
 use crate::redis::context::{RedisConfig, Shared};
 use crate::supervisor::Supervisor;
+use crate::transport::Key;
 use crate::transport::memory::Network;
 
 /// The buffer of a stream in each direction.
 const SOCKET_BYTES: usize = 64 << 10;
+/// The wall clock when a test starts.
+const START_US: u64 = 1_800_000_000_000_000;
 
+fn identity(name: &str) -> Identity {
+    Identity::derived("a secret that only a test uses", name).unwrap()
+}
+
+/// The key by which the network knows a node.
+fn key_of(name: &str) -> Key {
+    identity(name).key_of(name).unwrap()
+}
+
+fn first_node() -> Seed {
+    Seed::Node(Target { name: "n1".into(), host: Some("127.0.0.1:1".into()) })
+}
+
+/// The options of the core at feature level 1.
+fn core_options(config: rumormill_core::Config) -> rumormill_core::Options {
+    let mut options = rumormill_core::Options::new(config);
+    options.feature_level = 1;
+    options.limits = Some(Heap::LIMITS);
+    options
+}
+
+/// Starts a node that listens on this port of the network.
+fn start_node(network: &Network, name: &str, port: u16, config: Config) -> Supervisor {
+    let (_, identity) = watch::channel(identity(name));
+    let transport = network.node(key_of(name), port);
+    Supervisor::start(config.recover().unwrap(), identity, transport).unwrap()
+}
+
+/// A node that executes the commands of its own clients.
 struct Server {
     node: Supervisor,
     shared: Arc<Shared>,
@@ -57,17 +89,17 @@ impl Server {
         pool_bytes: usize,
         change: impl FnOnce(&mut Config),
     ) -> Self {
-        let mut options = rumormill_core::Options::new(rumormill_core::Config::default());
-        (options.feature_level, options.limits) = (1, Some(Heap::LIMITS));
         let name = format!("n{number}");
-        let seed = (number > 1).then(|| Seed::Node(Target { name: "n1".into(), host: Some("127.0.0.1:1".into()) }));
-        let (clock, seeds) = (Clock::simulated(1_800_000_000_000_000), seed.into_iter().collect());
-        let mut node_config = Config { clock, seeds, ..Config::new(&name, options) };
+        let mut node_config = Config {
+            clock: Clock::simulated(START_US),
+            seeds: if number > 1 { vec![first_node()] } else { Vec::new() },
+            ..Config::new(&name, core_options(rumormill_core::Config::default()))
+        };
         change(&mut node_config);
-        let identity = Identity::derived("a secret that only a test uses", &name).unwrap();
-        let transport = network.node(identity.key_of(&name).unwrap(), number);
-        let node = Supervisor::start(node_config.recover().unwrap(), watch::channel(identity).1, transport).unwrap();
+
+        let node = start_node(network, &name, number, node_config);
         node.handle().status().clone().wait_until_joined().await.unwrap();
+
         let shared = Shared::with_pool(node.handle().clone(), config, Pool::new(pool_bytes));
         Self { node, shared: Arc::new(shared), stop: watch::Sender::new(false) }
     }
@@ -115,10 +147,13 @@ impl Port {
 
     /// Sends all commands before it reads their replies.
     pub(crate) async fn pipeline(self, commands: &[Vec<&[u8]>]) -> Vec<String> {
-        let (mut client, mut replies) = (Client(BufReader::new(self.connect())), Vec::new());
+        let mut client = Client(BufReader::new(self.connect()));
         for command in commands {
+            // A closed connection shows in the replies.
             let _ = client.0.write_all(&encode(command)).await;
         }
+
+        let mut replies = Vec::new();
         for _ in commands {
             replies.push(client.reply().await);
         }
@@ -127,7 +162,8 @@ impl Port {
 
     /// Runs one command per line on a new connection, and returns the last reply. It is empty if there is none.
     pub(crate) async fn ask(self, command: String) -> String {
-        let (mut client, mut reply) = (Client(BufReader::new(self.connect())), String::new());
+        let mut client = Client(BufReader::new(self.connect()));
+        let mut reply = String::new();
         for line in command.lines() {
             let request = encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
             // A closed connection shows in the reply.
@@ -138,11 +174,17 @@ impl Port {
     }
 }
 
+/// The client's end of a connection.
 struct Client(BufReader<DuplexStream>);
 
 fn encode(args: &[&[u8]]) -> Vec<u8> {
-    let bulk = |argument: &&[u8]| [format!("${}\r\n", argument.len()).as_bytes(), argument, b"\r\n"].concat();
-    [format!("*{}\r\n", args.len()).into_bytes()].into_iter().chain(args.iter().map(bulk)).collect::<Vec<_>>().concat()
+    let mut request = format!("*{}\r\n", args.len()).into_bytes();
+    for argument in args {
+        request.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
+        request.extend_from_slice(argument);
+        request.extend_from_slice(b"\r\n");
+    }
+    request
 }
 
 impl Client {
@@ -158,11 +200,16 @@ impl Client {
 
     /// The next reply, with spaces between its lines, and without the lengths of strings. Empty at the end.
     async fn reply(&mut self) -> String {
-        let (mut words, mut missing) = (Vec::new(), 1);
+        let mut words = Vec::new();
+        let mut missing = 1;
         while missing > 0 {
             let mut line = String::new();
             self.0.read_line(&mut line).await.unwrap();
-            match (line.get(..1), line.get(1..).unwrap_or("").trim_end().parse::<usize>()) {
+
+            // A header announces the bytes of a string, the items of a list or the pairs of a map.
+            let marker = line.get(..1);
+            let len = line.get(1..).unwrap_or("").trim_end().parse::<usize>();
+            match (marker, len) {
                 (Some("$" | "="), Ok(len)) => {
                     let mut bytes = vec![0; len + 2];
                     self.0.read_exact(&mut bytes).await.unwrap();
@@ -172,6 +219,7 @@ impl Client {
                 (Some("%"), Ok(len)) => missing += 2 * len,
                 _ => {}
             }
+
             words.push(line.strip_suffix("\r\n").unwrap_or(&line).to_owned());
             missing -= 1;
         }
@@ -187,6 +235,7 @@ impl Client {
     async fn expect(&mut self, cases: &str) {
         let cases: Vec<_> = cases.trim().lines().map(|line| line.trim().split_once(" => ").unwrap()).collect();
         self.send(cases.iter().flat_map(|(command, _)| [command, "\r\n"]).collect::<String>()).await;
+
         for (command, expected) in cases {
             let reply = self.reply().await;
             let is_expected = expected.strip_suffix("...").map_or(reply == expected, |start| reply.starts_with(start));

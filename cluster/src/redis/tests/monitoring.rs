@@ -34,6 +34,7 @@ async fn info_counts_hits_misses_and_expiry() {
         EXEC => *1 :-2";
     client.expect(cases).await;
     sleep(Duration::from_secs(2)).await;
+
     let lines = [
         "keyspace_hits:3",
         "keyspace_misses:3",
@@ -56,17 +57,24 @@ async fn the_share_of_many_expiring_keys_is_estimated() {
         let set = |key| format!("SET {round}:{key} v {} => +OK\n", if key % 2 == 0 { "EX 100" } else { "" });
         client.expect(&(0..500).map(set).collect::<String>()).await;
     }
+
     let info = client.ask(&[b"INFO", b"keyspace"]).await;
-    let (expires, rest) = info.split_once("keys=6000,expires=").unwrap().1.split_once(',').unwrap();
-    assert!((2_700..3_300).contains(&expires.parse().unwrap()) && rest.trim() == "avg_ttl=100000", "{info}");
+    let (_, after_keys) = info.split_once("keys=6000,expires=").unwrap();
+    let (expires, rest) = after_keys.split_once(',').unwrap();
+
+    // Half of the keys have a TTL, and the estimate is within 10 %.
+    assert!((2_700..3_300).contains(&expires.parse().unwrap()), "{info}");
+    assert_eq!(rest.trim(), "avg_ttl=100000");
 }
 
 #[tokio::test(start_paused = true)]
 async fn clients_are_listed_and_killed() {
     let server = Server::with_defaults().await;
-    let (mut client, mut other) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut other = server.connect();
     other.expect("CLIENT SETNAME other => +OK \n SELECT 3 => +OK \n MULTI => +OK \n GET a => +QUEUED").await;
     sleep(Duration::from_secs(5)).await;
+
     let cases =
         "CLIENT LIST ID 2 => id=2 addr=client-2:0 laddr=?:0 fd=-1 name=other age=5 idle=5 flags=x db=3 sub=0 psub=0 ssub=0 multi=1 ...
         CLIENT INFO => id=1 addr=client-1:0 laddr=?:0 fd=-1 name= age=5 idle=0 flags=N db=0 ...
@@ -74,8 +82,10 @@ async fn clients_are_listed_and_killed() {
         CLIENT KILL TYPE pubsub => :0
         CLIENT KILL TYPE normal => :1";
     client.expect(cases).await;
+
     assert_eq!(other.reply().await, "");
     assert_eq!(client.ask(&[b"CLIENT", b"LIST"]).await.lines().count(), 1);
+
     client.expect("CLIENT KILL ID 1 SKIPME no => :1").await;
     assert_eq!(client.reply().await, "");
 }
@@ -83,15 +93,22 @@ async fn clients_are_listed_and_killed() {
 #[tokio::test(start_paused = true)]
 async fn the_slow_log_is_bounded_and_has_no_passwords() {
     let server = Server::with_defaults().await;
-    let (long, started) = ("k".repeat(130), Instant::now().checked_sub(Duration::from_secs(1)).unwrap());
+    // The log shows 128 bytes of an argument.
+    let long = "k".repeat(130);
     let mut commands = Commands::default();
     for words in [["GET", &long]; SLOW_ENTRIES_MAX + 1].into_iter().chain([["AUTH", "secret"]]) {
         commands.push(words, usize::MAX);
     }
+
+    // Each command seems to have taken a second.
+    let timer = Timer { started: Instant::now().checked_sub(Duration::from_secs(1)).unwrap(), weight: 1 };
+    let has_failed = false;
     for args in commands.iter() {
-        let (command, client) = (Command::find(args).unwrap(), context::Client::default());
-        record_call(&server.shared, &client, command, args, Some(Timer { started, weight: 1 }), false);
+        let command = Command::find(args).unwrap();
+        record_call(&server.shared, &context::Client::default(), command, args, Some(timer), has_failed);
     }
+
+    // The newest entry is the last `GET`, and not `AUTH`.
     let mut client = server.connect();
     let newest = client.ask(&[b"SLOWLOG", b"GET", b"1"]).await;
     assert!(newest.starts_with("*1 *6 :128 ") && newest.ends_with("kk... (2 more bytes) client-0:0 "), "{newest}");
@@ -122,6 +139,7 @@ async fn tools_get_their_replies_and_only_refusals_are_counted() {
         NOSUCH => -ERR unknown command...
         NOSUCH2 => -ERR unknown command...";
     server.connect().expect(cases).await;
+
     let expected =
         [("config", 1), ("eval", 1), ("other", 2), ("pfadd", 1), ("psubscribe", 1), ("set", 2), ("watch", 1)];
     assert_eq!(server.shared.handle.counts().refusals(), expected.into());

@@ -7,12 +7,20 @@ use crate::redis::parser::{ARGUMENT_BYTES_MAX, ProtocolError, Requests};
 
 type Command = Vec<Vec<u8>>;
 
-fn parse(input: &[u8], read_bytes: usize, is_authenticated: bool) -> (Vec<Command>, Option<ProtocolError>) {
-    let (mut requests, mut commands) = (Requests::default(), Vec::new());
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Peer {
+    Authenticated,
+    Anonymous,
+}
+
+/// Feeds the input to a parser in reads of this size. Returns the commands before the first error, and that error.
+fn parse(input: &[u8], read_bytes: usize, peer: Peer) -> (Vec<Command>, Option<ProtocolError>) {
+    let mut requests = Requests::default();
+    let mut commands = Vec::new();
     for read in input.chunks(read_bytes) {
         requests.input().extend_from_slice(read);
         loop {
-            match requests.parse(is_authenticated) {
+            match requests.parse(peer == Peer::Authenticated) {
                 Ok(true) => commands.push(requests.peek().unwrap().skip(0).map(<[u8]>::to_vec).collect()),
                 Ok(false) => break,
                 Err(error) => return (commands, Some(error)),
@@ -24,18 +32,34 @@ fn parse(input: &[u8], read_bytes: usize, is_authenticated: bool) -> (Vec<Comman
     (commands, None)
 }
 
+fn as_array(command: &Command) -> Vec<u8> {
+    encode(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())
+}
+
+fn as_quoted_line(command: &Command) -> Vec<u8> {
+    let words: String = command.iter().map(|word| format!(" \"{}\"", word.escape_ascii())).collect();
+    format!("{words}\r\n").into_bytes()
+}
+
+fn any_command() -> impl Strategy<Value = Command> {
+    let word = prop::collection::vec(any::<u8>(), 0..12);
+    prop::collection::vec(word, 1..5)
+}
+
 proptest! {
     #[test]
     fn arrays_and_quoted_lines_round_trip(
-        commands in prop::collection::vec((prop::collection::vec(prop::collection::vec(any::<u8>(), 0..12), 1..5), any::<bool>()), 0..6),
+        requests in prop::collection::vec((any_command(), any::<bool>()), 0..6),
         read_bytes in 1..80_usize,
     ) {
-        let encode = |(command, is_inline): &(Command, bool)| match is_inline {
-            true => (command.iter().map(|it| format!(" \"{}\"", it.escape_ascii())).collect::<String>() + "\r\n").into_bytes(),
-            false => encode(&command.iter().map(Vec::as_slice).collect::<Vec<_>>()),
-        };
-        let input: Vec<_> = commands.iter().flat_map(encode).collect();
-        prop_assert_eq!(parse(&input, read_bytes, true), (commands.into_iter().map(|(it, _)| it).collect(), None));
+        let mut input = Vec::new();
+        let mut commands = Vec::new();
+        for (command, is_inline) in requests {
+            input.extend(if is_inline { as_quoted_line(&command) } else { as_array(&command) });
+            commands.push(command);
+        }
+
+        prop_assert_eq!(parse(&input, read_bytes, Peer::Authenticated), (commands, None));
     }
 
     #[test]
@@ -45,32 +69,36 @@ proptest! {
         is_authenticated: bool,
     ) {
         let input = input.as_bytes();
-        prop_assert_eq!(parse(input, read_bytes, is_authenticated), parse(input, usize::MAX, is_authenticated));
+        let peer = if is_authenticated { Peer::Authenticated } else { Peer::Anonymous };
+        prop_assert_eq!(parse(input, read_bytes, peer), parse(input, usize::MAX, peer));
     }
 }
 
 #[test]
 fn each_limit_is_enforced_as_early_as_possible() {
+    use Peer::*;
     use ProtocolError::*;
-    for (input, is_authenticated, expected) in [
-        ("*65536\r\n$1048576\r\n".into(), true, None),
-        ("*2147483648\r\n".into(), true, Some(ArgumentCount)),
-        ("*x".into(), true, Some(ArgumentCount)),
-        (format!("*{}", "0".repeat(19)), true, Some(ArgumentCount)),
-        ("*1\r\n$536870913\r\n".into(), true, Some(ArgumentLength)),
-        ("*1\r\n$-1\r\n".into(), true, Some(ArgumentLength)),
-        ("*1\r\n:".into(), true, Some(ExpectedBulk(b':'))),
-        ("*1\r\n$1\r\nabc".into(), true, Some(MissingTerminator)),
-        ("x".repeat((64 << 10) - 1), true, None),
-        ("x".repeat(64 << 10), true, Some(InlineLength)),
-        ("GET \"a\"b\n".into(), true, Some(UnbalancedQuotes)),
-        ("GET 'a\n".into(), true, Some(UnbalancedQuotes)),
-        ("*10\r\n$16384\r\n".into(), false, None),
-        ("*11\r\n".into(), false, Some(UnauthenticatedCount)),
-        ("*1\r\n$16385\r\n".into(), false, Some(UnauthenticatedLength)),
+
+    for (input, peer, expected) in [
+        ("*65536\r\n$1048576\r\n".into(), Authenticated, None),
+        ("*2147483648\r\n".into(), Authenticated, Some(ArgumentCount)),
+        ("*x".into(), Authenticated, Some(ArgumentCount)),
+        (format!("*{}", "0".repeat(19)), Authenticated, Some(ArgumentCount)),
+        ("*1\r\n$536870913\r\n".into(), Authenticated, Some(ArgumentLength)),
+        ("*1\r\n$-1\r\n".into(), Authenticated, Some(ArgumentLength)),
+        ("*1\r\n:".into(), Authenticated, Some(ExpectedBulk(b':'))),
+        ("*1\r\n$1\r\nabc".into(), Authenticated, Some(MissingTerminator)),
+        ("x".repeat((64 << 10) - 1), Authenticated, None),
+        ("x".repeat(64 << 10), Authenticated, Some(InlineLength)),
+        ("GET \"a\"b\n".into(), Authenticated, Some(UnbalancedQuotes)),
+        ("GET 'a\n".into(), Authenticated, Some(UnbalancedQuotes)),
+        ("*10\r\n$16384\r\n".into(), Anonymous, None),
+        ("*11\r\n".into(), Anonymous, Some(UnauthenticatedCount)),
+        ("*1\r\n$16385\r\n".into(), Anonymous, Some(UnauthenticatedLength)),
     ] {
+        // An empty line and an empty array are skipped, and a command before the error is still returned.
         let input: String = format!("\r\n*0\r\nPING\r\n{input}");
-        let result = parse(input.as_bytes(), 10_000, is_authenticated);
+        let result = parse(input.as_bytes(), 10_000, peer);
         assert_eq!(result, (vec![vec![b"PING".to_vec()]], expected), "{input:.40}");
     }
 }
@@ -79,7 +107,11 @@ fn each_limit_is_enforced_as_early_as_possible() {
 fn a_request_that_exceeds_a_limit_becomes_an_empty_command() {
     let value = vec![b'\n'; ARGUMENT_BYTES_MAX + 1];
     let input = [&b"A\r\n"[..], &encode(&[b"SET", &value, b"EX"]), &encode(&[b"B"])].concat();
+
     for read_bytes in [1_001, usize::MAX] {
-        assert!(parse(&input, read_bytes, true) == (vec![vec![b"A".into()], vec![], vec![b"B".into()]], None));
+        let (commands, error) = parse(&input, read_bytes, Peer::Authenticated);
+        // `assert_eq` could print 32 MiB.
+        assert!(commands == [vec![b"A".to_vec()], vec![], vec![b"B".to_vec()]]);
+        assert_eq!(error, None);
     }
 }

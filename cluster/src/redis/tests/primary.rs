@@ -6,18 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use rumormill_core::storage::{Heap, Storage as _};
 use tokio::io::{BufReader, duplex};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Client, SOCKET_BYTES, Server, encode};
+use super::{Client, SOCKET_BYTES, START_US, Server, core_options, encode, first_node, key_of, start_node};
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::config::address::{Seed, Target};
 use crate::counts::Count;
 use crate::http::access::Tokens;
-use crate::identity::Identity;
 use crate::protocol::ballot::{Endpoint, PrimaryMode};
 use crate::redis::context::{RedisConfig, Shared};
 use crate::redis::forward::Router;
@@ -26,9 +23,11 @@ use crate::replica::{Edit, Op};
 use crate::supervisor::{Shutdown, Supervisor};
 use crate::transport::Key;
 use crate::transport::memory::Network;
+use crate::transport::stream::STALLED_STREAMS_MAX;
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// A node whose clients are taken to the primary.
 struct Node {
     supervisor: Supervisor,
     router: Arc<Router>,
@@ -41,11 +40,9 @@ impl Node {
     fn start(network: &Network, port: u16, mode: PrimaryMode, tokens: Option<&str>) -> Self {
         let name = format!("n{port}");
         let core = rumormill_core::Config { gossip_interval_ms: Some(1_650), incarnation: 1, ..Default::default() };
-        let mut options = rumormill_core::Options::new(core);
-        (options.feature_level, options.limits) = (1, Some(Heap::LIMITS));
         let config = Config {
-            clock: Clock::simulated(1_800_000_000_000_000),
-            seeds: vec![Seed::Node(Target { name: "n1".into(), host: Some("127.0.0.1:1".into()) })],
+            clock: Clock::simulated(START_US),
+            seeds: vec![first_node()],
             expected_members: 3,
             primary_mode: mode,
             redis_endpoint: Some(Endpoint {
@@ -54,32 +51,44 @@ impl Node {
                 sentinel_port: Some(26_000 + port),
                 sentinel_host: None,
             }),
-            ..Config::new(&name, options)
+            ..Config::new(&name, core_options(core))
         };
-        let identity = Identity::derived("a secret that only a test uses", &name).unwrap();
-        let key = identity.key_of(&name).unwrap();
-        let supervisor =
-            Supervisor::start(config.recover().unwrap(), watch::channel(identity).1, network.node(key, port)).unwrap();
+        let supervisor = start_node(network, &name, port, config);
+
         let tokens = tokens.map(|text| watch::Sender::new(Tokens::parse(text).unwrap()));
         let config = RedisConfig { tokens: tokens.as_ref().map(watch::Sender::subscribe), ..RedisConfig::default() };
         let router = Router::new(Shared::new(supervisor.handle().clone(), config));
         let serving = Arc::clone(&router);
         tokio::spawn(async move { serving.serve_forwarded().await });
-        Self { supervisor, router, key, tokens, stop: watch::Sender::new(false) }
+
+        Self { supervisor, router, key: key_of(&name), tokens, stop: watch::Sender::new(false) }
     }
 
     fn connect(&self) -> Client {
-        let ((ours, theirs), router, stops) = (duplex(SOCKET_BYTES), Arc::clone(&self.router), self.stop.subscribe());
+        let (ours, theirs) = duplex(SOCKET_BYTES);
+        let router = Arc::clone(&self.router);
+        let stops = self.stop.subscribe();
         tokio::spawn(async move { router.serve(Box::new(theirs), None, stops).await });
         Client(BufReader::new(ours))
     }
 
     fn sentinel(&self) -> Client {
-        let ((ours, theirs), router, stops) = (duplex(SOCKET_BYTES), Arc::clone(&self.router), self.stop.subscribe());
+        let (ours, theirs) = duplex(SOCKET_BYTES);
+        let router = Arc::clone(&self.router);
+        let stops = self.stop.subscribe();
         tokio::spawn(async move {
             sentinel::serve(Box::new(theirs), &router.shared, Ipv4Addr::LOCALHOST.into(), stops).await
         });
         Client(BufReader::new(ours))
+    }
+
+    /// The clients whose commands this node executes.
+    fn clients(&self) -> usize {
+        self.supervisor.handle().counts().redis_clients().try_into().unwrap()
+    }
+
+    fn replace_tokens(&self, text: &str) {
+        self.tokens.as_ref().unwrap().send_replace(Tokens::parse(text).unwrap());
     }
 
     fn count(&self, count: Count) -> u64 {
@@ -93,6 +102,7 @@ async fn cluster_with(modes: [PrimaryMode; 3], tokens: [Option<&str>; 3]) -> (Ne
     network.set_latency(Duration::from_millis(2));
     let nodes = [0, 1, 2].map(|at| Node::start(&network, at as u16 + 1, modes[at], tokens[at]));
     sleep(15 * SECOND).await;
+
     if nodes[0].count(Count::PrimaryElected) == 0 {
         // Another node was ready first. The successor has the lowest name.
         let first = nodes.iter().find(|node| node.count(Count::PrimaryElected) > 0).unwrap();
@@ -101,6 +111,7 @@ async fn cluster_with(modes: [PrimaryMode; 3], tokens: [Option<&str>; 3]) -> (Ne
         first.supervisor.set_ready(true);
         sleep(SECOND).await;
     }
+
     assert!(nodes.iter().all(|node| node.supervisor.handle().status().primary().as_deref() == Some("n1")));
     (network, nodes)
 }
@@ -112,9 +123,11 @@ async fn cluster() -> (Network, [Node; 3]) {
 #[tokio::test(start_paused = true)]
 async fn clients_of_all_nodes_see_one_server() {
     let (_network, [one, two, three]) = cluster().await;
+
     two.connect().expect("SET lock two NX => +OK").await;
     three.connect().expect("SET lock three NX => $-1\nGETDEL lock => two").await;
     one.connect().expect("GET lock => $-1").await;
+
     assert_eq!([&one, &two, &three].map(|node| node.count(Count::RedisForwarded)), [0, 1, 1]);
 }
 
@@ -144,20 +157,30 @@ async fn a_node_without_the_option_votes_but_serves_its_own_clients() {
     let (network, [one, two, three]) =
         cluster_with([PrimaryMode::Majority, PrimaryMode::Off, PrimaryMode::Majority], [None; 3]).await;
     two.connect().expect("SET lock two NX => -ERR ...").await;
+
+    // The third node has a majority only with the vote of the second.
     network.kill(one.key);
+
     three.connect().expect("SET lock three NX => +OK").await;
     assert!(three.supervisor.handle().counts().is_primary());
 }
 
 #[tokio::test(start_paused = true)]
 async fn planned_stops_answer_every_command_that_runs_and_lose_no_write() {
+    const INCREMENTS_MAX: u32 = 400;
+
     for stopping in [0, 1] {
+        let stops_primary = stopping == 0;
         let (_network, nodes) = cluster().await;
         let clients = [0, 1, 2].map(|at| {
             let mut client = nodes[at].connect();
             tokio::spawn(async move {
                 let mut answered = 0;
-                while answered < 400 && client.ask(&[b"INCR", b"n"]).await.starts_with(':') {
+                while answered < INCREMENTS_MAX {
+                    let reply = client.ask(&[b"INCR", b"n"]).await;
+                    if !reply.starts_with(':') {
+                        break;
+                    }
                     answered += 1;
                     sleep(Duration::from_millis(1)).await;
                 }
@@ -165,13 +188,18 @@ async fn planned_stops_answer_every_command_that_runs_and_lose_no_write() {
             })
         });
         sleep(SECOND / 4).await;
+
         let started = Instant::now();
         nodes[stopping].supervisor.shut_down(Shutdown::Stop);
         let answered: u32 = futures_util::future::try_join_all(clients).await.unwrap().into_iter().sum();
+
         nodes[2].connect().expect(&format!("GET n => {answered}")).await;
-        assert!((100..1_200).contains(&answered), "{answered}");
-        assert!(stopping > 0 || started.elapsed() < SECOND / 2, "{:?}", started.elapsed());
-        assert_eq!(nodes[0].count(Count::PrimaryHandedOver), u64::from(stopping == 0));
+        // The stop has come while the clients were writing.
+        assert!((100..3 * INCREMENTS_MAX).contains(&answered), "{answered}");
+        if stops_primary {
+            assert!(started.elapsed() < SECOND / 2, "{:?}", started.elapsed());
+        }
+        assert_eq!(nodes[0].count(Count::PrimaryHandedOver), u64::from(stops_primary));
     }
 }
 
@@ -182,13 +210,17 @@ async fn a_minority_disconnects_its_clients_and_refuses_new_ones() {
     for client in &mut clients {
         client.expect("PING => +PONG").await;
     }
+
     network.cut_off(one.key);
+
     for client in &mut clients {
         assert_eq!(client.reply().await, "");
     }
     two.connect().expect("SET a 1 NX => +OK").await;
     one.connect().expect("SET a 2 NX => -LOADING this node cannot reach a primary...").await;
     assert!(one.supervisor.handle().status().is_missing_primary());
+
+    // The minority still names the last primary, but a new node knows none.
     let cases = "
         SENTINEL MASTERS => *1 *18 name mymaster ip 127.0.0.1 port 6001 runid n1 flags s_down,master ...
         SENTINEL GET-MASTER-ADDR-BY-NAME mymaster => *2 127.0.0.1 6001
@@ -202,6 +234,7 @@ async fn a_minority_disconnects_its_clients_and_refuses_new_ones() {
 async fn an_unheard_primary_executes_a_pipeline_but_answers_no_write() {
     let (network, [one, two, three]) = cluster().await;
     one.connect().expect("SADD set a => :1\nWAIT 2 0 => :2").await;
+
     network.block([(one.key, two.key), (one.key, three.key)]);
     let mut clients = Vec::new();
     for request in ["SET lock a NX\r\nWAIT 1 0", "SADD set a", "MULTI\r\nDEL b\r\nEXEC", "INCR n"] {
@@ -212,6 +245,8 @@ async fn an_unheard_primary_executes_a_pipeline_but_answers_no_write() {
         }
         clients.push(client);
     }
+
+    // A connection runs only a limited number of batches ahead of their confirmation.
     one.connect().expect("GET n => 16").await;
     for client in &mut clients {
         assert_eq!(client.reply().await, "");
@@ -226,8 +261,11 @@ async fn a_crash_in_a_transfer_loses_no_superseded_acknowledged_value() {
     // Either both followers are torn, or only the one with the lowest name.
     for slow in [0, 1] {
         let (network, nodes) = cluster().await;
-        let [mut counter, mut filler] = [nodes[0].connect(), nodes[0].connect()];
+        let mut counter = nodes[0].connect();
+        let mut filler = nodes[0].connect();
         counter.expect("INCR n => :1\nWAIT 2 0 => :2").await;
+
+        // Each value takes a second. The second increment follows the first value.
         network.set_bandwidth(nodes[slow].key, 100_000);
         for key in 0..8 {
             filler.send(encode(&[b"SET", &[b'a' + key], &[b'x'; 100_000]])).await;
@@ -237,12 +275,17 @@ async fn a_crash_in_a_transfer_loses_no_superseded_acknowledged_value() {
                 sleep(SECOND / 50).await;
             }
         }
+
+        // The third increment supersedes the second, which is then acknowledged.
         network.block((slow == 1).then_some((nodes[0].key, nodes[2].key)));
         filler.send("INCR n\r\n").await;
         sleep(3 * SECOND).await;
         assert_eq!(counter.reply().await, ":2");
+
         network.kill(nodes[0].key);
         network.set_bandwidth(nodes[slow].key, 1 << 30);
+
+        // The third was never acknowledged, so it may or may not count.
         let next = nodes[2].connect().ask(&[b"INCR", b"n"]).await;
         assert!(next == ":3" || next == ":4", "{slow}: {next}");
     }
@@ -250,14 +293,17 @@ async fn a_crash_in_a_transfer_loses_no_superseded_acknowledged_value() {
 
 #[tokio::test(start_paused = true)]
 async fn forwarded_clients_with_unread_pipelines_behind_a_wait_are_limited() {
+    // With one follower down, `WAIT 2 0` never returns.
     let (network, [one, two, three]) = cluster().await;
     network.kill(three.key);
-    let mut waiting: Vec<_> = (0..70).map(|_| two.connect()).collect();
+
+    let mut waiting: Vec<_> = (0..STALLED_STREAMS_MAX + 6).map(|_| two.connect()).collect();
     for client in &mut waiting {
         client.send(format!("SET a 1\r\nWAIT 2 0\r\n{}", "PING\r\n".repeat(20_000))).await;
     }
     sleep(3 * SECOND).await;
-    assert_eq!(one.supervisor.handle().counts().redis_clients(), 64);
+
+    assert_eq!(one.clients(), STALLED_STREAMS_MAX);
 }
 
 #[tokio::test(start_paused = true)]
@@ -266,9 +312,12 @@ async fn an_edit_stays_local_and_available_without_a_primary() {
     network.cut_off(one.key);
     sleep(15 * SECOND).await;
     assert!(one.supervisor.handle().status().is_missing_primary());
+
+    // An edit is what HTTP and the library write.
     let key = rumormill_core::typed::Key::new(0, b"n").into_owned();
     one.supervisor.handle().execute(Op::Edit { key, edit: Edit::Increment { delta: 5 }, ttl_ms: None }).await.unwrap();
     two.connect().expect("INCR n => :1").await;
+
     network.heal(one.key);
     sleep(30 * SECOND).await;
     two.connect().expect("GET n => 6").await;
@@ -279,31 +328,42 @@ async fn a_resumed_primary_checks_its_followers_before_it_executes() {
     let (network, [one, _two, _three]) = cluster().await;
     let mut client = one.connect();
     client.expect("PING => +PONG").await;
+
+    // After a suspension, the lease has run out.
     one.supervisor.handle().status().role.lease_us.store(0, Relaxed);
     client.send("SET a 1\r\n").await;
     assert!(timeout(SECOND / 2, client.reply()).await.is_err());
+
     network.cut_off(one.key);
     assert_eq!(client.reply().await, "");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pipeline_stops_when_the_lease_ends_within_a_batch() {
+    // The process is suspended for 3 s once it has read the clock this often.
     thread_local!(static READINGS_LEFT: Cell<u64> = const { Cell::new(u64::MAX) });
-    let suspended = || match READINGS_LEFT.replace(READINGS_LEFT.get().saturating_sub(1)) {
-        0 => 3 * SECOND,
-        _ => Duration::ZERO,
+    let suspended = || {
+        let readings_left = READINGS_LEFT.get();
+        READINGS_LEFT.set(readings_left.saturating_sub(1));
+        if readings_left == 0 { 3 * SECOND } else { Duration::ZERO }
     };
     let configure = |config: &mut Config| {
-        (config.primary_mode, config.clock) = (PrimaryMode::Majority, config.clock.with_suspends(suspended));
+        config.primary_mode = PrimaryMode::Majority;
+        config.clock = config.clock.with_suspends(suspended);
     };
     let server = Server::start_in(&Network::default(), 1, RedisConfig::default(), 1 << 24, configure).await;
     sleep(SECOND).await;
     let mut client = server.connect();
     client.expect("INCR n => :1").await;
-    READINGS_LEFT.set(100);
+
+    let readings = 100;
+    READINGS_LEFT.set(readings);
     client.send("INCR n\r\n".repeat(200)).await;
     sleep(SECOND / 2).await;
-    assert!((2..=101).contains(&server.node.handle().counts().get(Count::RedisWrite)));
+
+    // Each write reads the clock at least once. The count includes the write before the pipeline.
+    let writes = server.node.handle().counts().get(Count::RedisWrite);
+    assert!((2..=1 + readings).contains(&writes));
 }
 
 #[tokio::test(start_paused = true)]
@@ -312,6 +372,7 @@ async fn a_forwarded_client_has_the_lower_role_of_both_nodes() {
     let entry = "read 1111111111111111\nadmin 2222222222222222\nwrite 3333333333333333\nadmin 4444444444444444";
     let (_network, [one, two, three]) =
         cluster_with([PrimaryMode::Majority; 3], [Some(primary), Some(entry), None]).await;
+
     let cases = "
         GET a => -NOAUTH ...
         AUTH 0000000000000000 => -WRONGPASS ...
@@ -326,14 +387,18 @@ async fn a_forwarded_client_has_the_lower_role_of_both_nodes() {
     client.expect(cases).await;
     three.connect().expect("GET a => -NOAUTH ...").await;
 
-    let edit = |node: &Node, text: &str| node.tokens.as_ref().unwrap().send_replace(Tokens::parse(text).unwrap());
-    edit(&two, &format!("{entry}\nread 5555555555555555"));
+    // A new token on the entry node disconnects nobody.
+    two.replace_tokens(&format!("{entry}\nread 5555555555555555"));
     client.expect("SET a 2 => +OK").await;
+
+    // When the primary reloads its file, the entry node's lower role still applies.
     let mut reader = two.connect();
     reader.expect("AUTH 1111111111111111 => +OK").await;
-    edit(&one, primary);
+    one.replace_tokens(primary);
     reader.expect("SET a 3 => -NOPERM ...").await;
-    edit(&two, "read 3333333333333333");
+
+    // A lower role on the entry node disconnects its clients.
+    two.replace_tokens("read 3333333333333333");
     assert_eq!(client.ask(&[b"SET", b"a", b"4"]).await, "");
     two.connect().expect("AUTH 3333333333333333 => +OK\nSET a 5 => -NOPERM ...\nGET a => 2").await;
 }
@@ -347,17 +412,25 @@ async fn a_primary_without_tokens_refuses_the_clients_of_a_node_that_has_them() 
 
 #[tokio::test(start_paused = true)]
 async fn a_paused_subscriber_misses_nothing_while_memory_is_free() {
+    const MESSAGES: usize = 60;
+
     let (_network, [one, two, _three]) = cluster().await;
-    let (mut subscribers, mut publisher) = ([one.connect(), two.connect()], one.connect());
+    let mut subscribers = [one.connect(), two.connect()];
+    let mut publisher = one.connect();
     for subscriber in &mut subscribers {
         subscriber.expect("SUBSCRIBE a => *3 subscribe a :1").await;
     }
-    for _ in 0..60 {
+
+    // The messages exceed the sockets' buffers, and the pause exceeds every timeout.
+    for _ in 0..MESSAGES {
         assert_eq!(publisher.ask(&[b"PUBLISH", b"a", &[b'x'; 10_000]]).await, ":2");
     }
     sleep(40 * SECOND).await;
-    for at in 0..120 {
-        assert!(subscribers[at % 2].reply().await.starts_with("*3 message a xxx"), "{at}");
+
+    for number in 0..MESSAGES {
+        for subscriber in &mut subscribers {
+            assert!(subscriber.reply().await.starts_with("*3 message a xxx"), "{number}");
+        }
     }
 }
 
@@ -366,15 +439,17 @@ async fn stalled_clients_are_disconnected_and_delay_nobody() {
     let (_network, [one, two, _three]) = cluster().await;
     let mut active = two.connect();
     assert_eq!(active.ask(&[b"SET", b"large", &[b'x'; 100_000]]).await, "+OK");
-    let mut stalled: Vec<_> = (0..70).map(|_| two.connect()).collect();
+
+    let mut stalled: Vec<_> = (0..STALLED_STREAMS_MAX + 6).map(|_| two.connect()).collect();
     for client in &mut stalled {
         client.send("GET large\r\n").await;
     }
-    let connected = || one.supervisor.handle().counts().redis_clients();
-    for (seconds, expected) in [(2, 1 + 64), (15, 1)] {
+
+    // Those beyond the limit are disconnected after a second, and the others after the timeout.
+    for (seconds, still_stalled) in [(2, STALLED_STREAMS_MAX), (15, 0)] {
         sleep(seconds * SECOND).await;
         active.expect("INCR n => :...\nWAIT 2 100 => :2").await;
-        assert_eq!(connected(), expected);
+        assert_eq!(one.clients(), 1 + still_stalled);
     }
 }
 
@@ -407,19 +482,25 @@ async fn the_sentinel_port_names_the_primary_and_announces_its_successor() {
         SENTINEL SENTINELS mymaster => *2 *10 name n1 ip 127.0.0.1 port 26001 ...
         SUBSCRIBE +switch-master => *3 subscribe +switch-master :1
         PING => *2 pong ...";
-    let (mut old, mut new) = (two.sentinel(), two.sentinel());
-    old.expect(cases).await;
+    let mut resp2 = two.sentinel();
+    let mut resp3 = two.sentinel();
+    resp2.expect(cases).await;
     let master = "master0:name=mymaster,status=ok,address=127.0.0.1:6001,slaves=2,sentinels=3";
-    assert!(old.ask(&[b"INFO"]).await.contains(master));
-    new.expect("HELLO 3 AUTH default 0000000000000000 => %6 ...\nPSUBSCRIBE [-+]sdown => >3...").await;
+    assert!(resp2.ask(&[b"INFO"]).await.contains(master));
+    resp3.expect("HELLO 3 AUTH default 0000000000000000 => %6 ...\nPSUBSCRIBE [-+]sdown => >3...").await;
+
     network.kill(one.key);
-    assert_eq!(old.reply().await, "*3 message +switch-master mymaster 127.0.0.1 6001 127.0.0.1 6002");
-    old.expect("UNSUBSCRIBE => *3 unsubscribe +switch-master :0\nPING => +PONG").await;
-    let mut words = Vec::new();
-    while words.last().is_none_or(|word: &String| !word.contains("master")) {
-        words.push(new.reply().await);
+
+    assert_eq!(resp2.reply().await, "*3 message +switch-master mymaster 127.0.0.1 6001 127.0.0.1 6002");
+    resp2.expect("UNSUBSCRIBE => *3 unsubscribe +switch-master :0\nPING => +PONG").await;
+
+    let mut replies = Vec::new();
+    while replies.last().is_none_or(|reply: &String| !reply.contains("master")) {
+        replies.push(resp3.reply().await);
     }
-    assert!(words.join(" ").ends_with(">4 pmessage [-+]sdown +sdown master mymaster 127.0.0.1 6001"), "{words:?}");
-    old.send([b'x'; 5_000]).await;
-    assert!(old.reply().await.starts_with("-ERR Protocol error"));
+    assert!(replies.join(" ").ends_with(">4 pmessage [-+]sdown +sdown master mymaster 127.0.0.1 6001"), "{replies:?}");
+
+    // A command may have 4 KiB on this port.
+    resp2.send([b'x'; 5_000]).await;
+    assert!(resp2.reply().await.starts_with("-ERR Protocol error"));
 }

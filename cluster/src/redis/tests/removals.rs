@@ -8,9 +8,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::memory::{index_bytes, set_budget, start};
-use super::{Client, Server, encode};
+use super::{Client, Server, encode, key_of};
 use crate::config::Config;
-use crate::identity::Identity;
 use crate::memory::eviction::Policy;
 use crate::protocol::ballot::PrimaryMode;
 use crate::redis::context::RedisConfig;
@@ -298,8 +297,7 @@ async fn a_primary_confirms_other_writes_during_a_removal_and_its_successor_fini
     other.expect("SET flag on => +OK").await;
     assert!(ask_count(&mut other, "ZCARD z").await > MEMBERS / 2, "the write should not wait for the removal");
 
-    let primary = Identity::derived("a secret that only a test uses", "n1").unwrap().key_of("n1").unwrap();
-    network.kill(primary);
+    network.kill(key_of("n1"));
     sleep(Duration::from_secs(15)).await;
 
     let successor = servers[1..].iter().find(|server| server.node.handle().counts().is_primary()).unwrap();

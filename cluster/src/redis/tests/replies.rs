@@ -45,6 +45,7 @@ async fn strings_counters_and_deadlines() {
             EXISTS brief c c => :3",
         )
         .await;
+
     tokio::time::sleep(Duration::from_millis(101)).await;
     client.expect("GET brief => $-1 \n KEYS * => *1 c \n DBSIZE => :1 \n SELECT 1 => +OK \n DBSIZE => :0").await;
 }
@@ -78,9 +79,11 @@ async fn hashes_and_sets_in_both_protocols() {
 #[tokio::test(start_paused = true)]
 async fn transactions() {
     let server = Server::with_defaults().await;
-    let (mut client, mut other) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut other = server.connect();
     client.expect("EXEC => -ERR EXEC without MULTI \n MULTI => +OK \n INCR a => +QUEUED").await;
     other.expect("GET a => $-1 \n SET b x => +OK").await;
+
     let cases = "MULTI => -ERR MULTI calls can not be nested
         SADD a x => +QUEUED
         KEYS a => +QUEUED
@@ -123,14 +126,19 @@ async fn refusals_name_a_reason_and_an_alternative() {
 #[tokio::test(start_paused = true)]
 async fn a_database_of_several_slices_is_listed_and_flushed() {
     let server = Server::with_defaults().await;
-    let (mut client, names) =
-        (server.connect(), (0..5_000).map(|number| format!("k{number}")).collect::<BTreeSet<_>>());
-    let pairs = names.iter().flat_map(|name| [name.as_bytes(), b"v"]);
-    assert_eq!(client.ask(&[&b"MSET"[..]].into_iter().chain(pairs).collect::<Vec<_>>()).await, "+OK");
+    let mut client = server.connect();
+    let names: BTreeSet<_> = (0..5_000).map(|number| format!("k{number}")).collect();
+    let mut mset = vec![&b"MSET"[..]];
+    mset.extend(names.iter().flat_map(|name| [name.as_bytes(), b"v"]));
+    assert_eq!(client.ask(&mset).await, "+OK");
     client.expect("SELECT 1 => +OK \n SADD other x => :1 \n SELECT 0 => +OK").await;
+
     let listed = client.ask(&[b"KEYS", b"*"]).await;
     assert_eq!(listed.split(' ').skip(1).map(str::to_owned).collect::<BTreeSet<_>>(), names);
-    let (mut cursor, mut scanned) = ("0".to_owned(), Vec::new());
+
+    // A page is `*2 CURSOR *COUNT NAME...`.
+    let mut cursor = "0".to_owned();
+    let mut scanned = Vec::new();
     while cursor != "0" || scanned.is_empty() {
         let page = client.ask(&[b"SCAN", cursor.as_bytes(), b"COUNT", b"999999"]).await;
         cursor = page.split(' ').nth(1).unwrap().to_owned();
@@ -139,6 +147,7 @@ async fn a_database_of_several_slices_is_listed_and_flushed() {
     }
     scanned.sort();
     assert_eq!(scanned, Vec::from_iter(names));
+
     let cases = "FLUSHDB => +OK
         INCR new => :1
         SCAN 0 => *2 0 *1 new
@@ -152,12 +161,16 @@ async fn a_database_of_several_slices_is_listed_and_flushed() {
 #[tokio::test(start_paused = true)]
 async fn a_draining_node_serves_and_a_stopped_one_disconnects() {
     let server = Server::with_defaults().await;
-    let (mut client, mut idle) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut idle = server.connect();
+
     server.node.drain();
     client.expect("SET a 1 => +OK").await;
+
     server.node.shut_down(Shutdown::Stop);
     assert!(server.node.handle().status().stopped().await.is_err(), "stopping should report the loss of the only copy");
     assert_eq!(client.ask(&[b"GET", b"a"]).await, "");
+
     server.stop.send_replace(true);
     assert_eq!(idle.reply().await, "");
 }

@@ -3,6 +3,7 @@
 use super::{Client, Server};
 use crate::memory::eviction::Policy;
 use crate::redis::context::RedisConfig;
+use crate::redis::limits::SCRIPT_BYTES_MAX;
 
 async fn start() -> (Server, Client) {
     let (mut server, _) = super::memory::start(64, Policy::NoEviction).await;
@@ -13,7 +14,7 @@ async fn start() -> (Server, Client) {
     (server, client)
 }
 
-/// Runs the scripts of lines `SCRIPT => PART OF THE REPLY`.
+/// Runs the scripts of lines `SCRIPT => PART OF THE REPLY`, each after `prefix`, with the key `k` and the argument 7.
 async fn expect_scripts(client: &mut Client, prefix: &str, cases: &str) {
     for (script, part) in cases.lines().map(|line| line.trim().split_once(" => ").unwrap()) {
         let reply = client.ask(&[b"EVAL", format!("{prefix} {script}").as_bytes(), b"1", b"k", b"7"]).await;
@@ -62,26 +63,30 @@ async fn the_cache_is_bounded() {
         sha.to_uppercase()
     );
     client.expect(&cases).await;
-    let (loaded, used) =
-        (client.ask(&[b"SCRIPT", b"LOAD", b"return 2"]).await, "09d3822de862f46d784e6a36848b4f0736dda47a");
+
+    // Large scripts overflow the cache. It keeps the loaded script, and the one that stays in use.
+    let loaded = client.ask(&[b"SCRIPT", b"LOAD", b"return 2"]).await;
     client.expect("EVAL 'return 3' 0 => :3").await;
+    let used = "09d3822de862f46d784e6a36848b4f0736dda47a";
     for number in 0..40 {
-        assert_eq!(
-            client.ask(&[b"EVAL", format!("{:60000} return {number} - {number}", "").as_bytes(), b"0"]).await,
-            ":0"
-        );
+        let large = format!("{:60000} return {number} - {number}", "");
+        assert_eq!(client.ask(&[b"EVAL", large.as_bytes(), b"0"]).await, ":0");
         client.expect(&format!("EVALSHA {used} 0 => :3")).await;
     }
     client.expect(&format!("SCRIPT EXISTS {sha} {loaded} {used} => *3 :0 :1 :1")).await;
-    assert!(client.ask(&[b"EVAL", &vec![b' '; 262_145], b"0"]).await.contains("256 KiB"));
+
+    let oversized = vec![b' '; SCRIPT_BYTES_MAX + 1];
+    assert!(client.ask(&[b"EVAL", &oversized, b"0"]).await.contains("256 KiB"));
+
+    // Loaded scripts may take 1 MiB here. Further ones are refused, and the earlier ones and `EVAL` keep working.
     let mut replies = Vec::new();
     for number in 0..40 {
-        replies.push(client.ask(&[b"SCRIPT", b"LOAD", format!("{:60000} return {number}", "").as_bytes()]).await);
+        let large = format!("{:60000} return {number}", "");
+        replies.push(client.ask(&[b"SCRIPT", b"LOAD", large.as_bytes()]).await);
     }
     assert!(replies[39].starts_with("-OOM loaded scripts"));
-    client
-        .expect(&format!("EVALSHA {} 0 => :0\nEVALSHA {} 0 => :15\nEVAL 'return 4' 0 => :4", replies[0], replies[15]))
-        .await;
+    let cases = format!("EVALSHA {} 0 => :0\nEVALSHA {} 0 => :15\nEVAL 'return 4' 0 => :4", replies[0], replies[15]);
+    client.expect(&cases).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -90,6 +95,7 @@ async fn a_script_reaches_neither_the_host_nor_other_scripts() {
     for name in "os io debug package require load dofile getfenv setfenv newproxy".split(' ') {
         expect_scripts(&mut client, "", &format!("return {name} => nonexistent global variable '{name}'")).await;
     }
+
     let cases = "leak = 1 => readonly
         tostring = nil => readonly
         redis.call = nil => readonly
@@ -107,6 +113,7 @@ async fn a_script_reaches_neither_the_host_nor_other_scripts() {
         return unpack({}, -2 ^ 31, 2 ^ 31 - 1) => too many results
         return #string.rep('', 2 ^ 31 - 1) => :0";
     expect_scripts(&mut client, "", cases).await;
+
     assert!(client.ask(&[b"EVAL", b"\x1bLua\x51\x00\x01\x04\x08\x04\x08\x00", b"0"]).await.contains("binary chunk"));
 }
 
@@ -131,6 +138,8 @@ async fn a_script_that_exceeds_a_limit_changes_nothing() {
         redis.pcall('PUBLISH', 'a', ('x'):rep(2 ^ 21 + 1)) => too large
         redis.pcall('PUBLISH', ('x'):rep(2 ^ 16), 1) => 65535 bytes";
     expect_scripts(&mut client, "redis.call('INCR', 'k')", cases).await;
+
+    // A transaction is discarded with its script. No script above has kept its increment either.
     let cases = "MULTI => +OK
         SET other 1 => +QUEUED
         EVAL 'local list = {} list[1] = list return list' 0 => +QUEUED
@@ -156,6 +165,7 @@ async fn the_libraries_of_redis_are_available() {
         redis.setresp(3) redis.call('HSET', 'h', 'f', 'v') return redis.call('HGETALL', 'h').map.f => v
         local list = {} for i = 1, 7990 do list[i] = 'x' .. i end return #cmsgpack.pack(unpack(list)) > 0 => :1"#;
     expect_scripts(&mut client, "", cases).await;
+
     let cases = r##"EVAL_RO "return redis.call('HLEN', 'h')" 0 => :1
         EVAL_RO "return redis.call('DEL', 'h')" 0 => -ERR Write commands are not allowed from read-only scripts...
         EVAL "#!lua flags=no-writes\nreturn redis.call('DEL', 'h')" 0 => -ERR Write commands are not allowed..."##;
@@ -201,10 +211,13 @@ async fn scan_pages_through_stored_keys_and_those_of_the_script() {
     let clear = "local cursor, seen = '0', 0 repeat local page = redis.call('SCAN', cursor, 'COUNT', 20) \
         assert(#page[2] < 45) cursor, seen = page[1], seen + #page[2] redis.call('DEL', 'k', unpack(page[2])) \
         until cursor == '0' return seen";
+
+    // The script overwrites the last stored keys, adds 300, and then counts all keys while it deletes them.
     for (stored, first_written) in [(5_000, 4_900), (10, 5)] {
-        let (before, within) = (write(1, stored), write(first_written, stored + 300));
-        let cases =
-            format!("EVAL \"{before}\" 0 => $-1\nEVAL \"{within} {clear}\" 0 => :{}\nDBSIZE => :0", stored + 300);
+        let all_keys = stored + 300;
+        let before = write(1, stored);
+        let within = write(first_written, all_keys);
+        let cases = format!("EVAL \"{before}\" 0 => $-1\nEVAL \"{within} {clear}\" 0 => :{all_keys}\nDBSIZE => :0");
         client.expect(&cases).await;
     }
 }

@@ -62,6 +62,7 @@ async fn commands_that_two_nodes_can_both_win_need_the_option() {
     for command in refused.split(',') {
         client.expect(&format!("{command} => -ERR NX and GETDEL...")).await;
     }
+
     client.expect("ZADD open NX 1 a => :1 \n COPY open k REPLACE => :1 \n ZPOPMIN open => *2 a 1").await;
 }
 
@@ -72,6 +73,8 @@ async fn random_choices_are_distinct_reach_every_member_and_are_bounded() {
     let members: String = (0..40).map(|member| format!(" {member}")).collect();
     client.expect(&format!("SADD open{members} => :40")).await;
     let words = |reply: &str| reply.split(' ').skip(1).map(str::to_owned).collect::<BTreeSet<_>>();
+
+    // The chance that 30 draws of 30 all miss one of 40 members is negligible.
     let mut seen = BTreeSet::new();
     for _ in 0..30 {
         let chosen = words(&client.ask(&[b"SRANDMEMBER", b"open", b"30"]).await);
@@ -79,9 +82,13 @@ async fn random_choices_are_distinct_reach_every_member_and_are_bounded() {
         seen.extend(chosen);
     }
     assert_eq!(seen.len(), 40);
+
+    // A negative count allows repeats.
     assert_eq!(words(&client.ask(&[b"SRANDMEMBER", b"open", b"-2000"]).await), seen);
+
     let popped = words(&client.ask(&[b"SPOP", b"open", b"15"]).await);
     assert_eq!(words(&client.ask(&[b"SMEMBERS", b"open"]).await), &seen - &popped);
+
     assert_eq!(client.ask(&[b"SADD", b"long", &[b'x'; 16_000]]).await, ":1");
     client.expect("SRANDMEMBER long -9000000000000 => -OOM the buffers...").await;
 }

@@ -28,6 +28,7 @@ async fn read_pages(client: &mut Client, pages: usize, pause: Duration) {
     let mut bytes = vec![0; PAGE_REPLY_BYTES];
     client.0.read_exact(&mut bytes[..expected.len()]).await.unwrap();
     assert_eq!(String::from_utf8_lossy(&bytes[..expected.len()]), expected);
+
     for _ in 0..pages {
         sleep(pause).await;
         client.0.read_exact(&mut bytes).await.unwrap();
@@ -36,18 +37,22 @@ async fn read_pages(client: &mut Client, pages: usize, pause: Duration) {
 
 /// Requests that each need a large part of the pool.
 async fn make_large_requests(server: &Server) {
-    let (mut client, value) = (server.connect(), "v".repeat(100_000));
-    let (pages, echo) = (server.shared.pool.capacity() / value.len(), encode(&[b"ECHO", value.as_bytes()]));
+    let mut client = server.connect();
+    let value = "v".repeat(100_000);
+    let pages = server.shared.pool.capacity() / value.len();
+
     // The whole pipeline is sent before any reply is read.
-    client.send(echo.repeat(pages / 4)).await;
+    client.send(encode(&[b"ECHO", value.as_bytes()]).repeat(pages / 4)).await;
     for _ in 0..pages / 4 {
         assert_eq!(client.reply().await.len(), value.len());
     }
+
     client.expect("MULTI => +OK").await;
     for _ in 0..pages / 2 {
         assert_eq!(client.ask(&[b"EXISTS", value.as_bytes()]).await, "+QUEUED");
     }
     client.expect(&format!("EXEC => *{} :0 ...", pages / 2)).await;
+
     read_pages(&mut client, pages * 4 / 5, Duration::ZERO).await;
 }
 
@@ -59,11 +64,14 @@ async fn idle_slow_and_busy_clients_cause_no_refusal() {
             random = mix(random.wrapping_add(1));
             random as usize % limit
         };
+
+        // The store is either empty or full.
         let (budget_mib, full_pages) = [(32, 155), (48, 280)][below(2)];
         let (server, mut client) = start(budget_mib, Policy::NoEviction).await;
         write_pages(&mut client, if seed % 2 == 0 { 1 } else { full_pages }).await;
         make_large_requests(&server).await;
 
+        // Many clients have grown their buffers, and are then idle.
         let mut idle: Vec<_> = (0..100 + below(100)).map(|_| server.connect()).collect();
         for client in &mut idle {
             let value = vec![b'v'; 20_000 + below(100_000)];
@@ -72,15 +80,18 @@ async fn idle_slow_and_busy_clients_cause_no_refusal() {
         make_large_requests(&server).await;
 
         // One client stops reading, and one abandons a transaction.
-        let (mut stalled, mut abandoned) = (server.connect(), server.connect());
+        let mut stalled = server.connect();
+        let mut abandoned = server.connect();
         stalled.send(mget(server.shared.pool.size() / 5 / PAGE_REPLY_BYTES)).await;
         abandoned.expect("MULTI => +OK").await;
         assert_eq!(abandoned.ask(&[b"ECHO", &vec![b'v'; 600_000]]).await, "+QUEUED");
         sleep(CLIENT_TIMEOUT).await;
         make_large_requests(&server).await;
 
+        // Together, these readers need more than the pool.
         let readers = idle.iter_mut().take(40).map(|client| {
-            let (pages, pause) = (1 + below(10), SECOND / 2 * below(3) as u32);
+            let pages = 1 + below(10);
+            let pause = SECOND / 2 * below(3) as u32;
             async move {
                 for _ in 0..2 {
                     read_pages(client, pages, pause).await;
@@ -91,6 +102,8 @@ async fn idle_slow_and_busy_clients_cause_no_refusal() {
         for client in &mut idle {
             client.expect("PING => +PONG").await;
         }
+
+        // Nothing stays reserved.
         drop((stalled, abandoned));
         sleep(SECOND).await;
         assert_eq!(server.shared.pool.used(), 0);
@@ -104,13 +117,16 @@ async fn every_kind_of_request_waits_for_an_exhausted_pool() {
         client.expect(&format!("SET {key:01000} v => +OK")).await;
     }
     let transaction = format!("MULTI => +OK\n{}EXEC => *900 ...", "EXISTS key => +QUEUED\n".repeat(900));
+
     for (direction, cases) in [
         (Direction::Output, "KEYS 0* => *40 ..."),
         (Direction::Output, "SCAN 0 MATCH 0* COUNT 99 => *2 0 *40 ..."),
         (Direction::Input, &transaction),
     ] {
-        let (mut client, mut others) = (server.connect(), Reservation::new(&server.shared.pool, direction));
+        let mut client = server.connect();
+        let mut others = Reservation::new(&server.shared.pool, direction);
         others.set(server.shared.pool.capacity());
+
         let release = async {
             sleep(10 * SECOND).await;
             drop(others);
@@ -125,6 +141,7 @@ async fn a_reply_is_refused_if_the_queue_never_moves() {
     write_pages(&mut client, 1).await;
     let mut others = Reservation::new(&server.shared.pool, Direction::Output);
     others.set(server.shared.pool.capacity());
+
     server.connect().expect("GET page:0 => -OOM the buffers...\nSTRLEN page:0 => :100000").await;
 }
 
@@ -133,6 +150,7 @@ async fn a_small_reply_does_not_wait_for_slow_readers_of_large_ones() {
     let (server, mut client) = start(32, Policy::NoEviction).await;
     write_pages(&mut client, 155).await;
     client.expect("SETRANGE row 19999 x => :20000").await;
+
     for pages in 1..=10 {
         let slow = join_all((0..60 / pages).map(async |_| read_pages(&mut server.connect(), pages, 2 * SECOND).await));
         let small = async {
@@ -155,9 +173,14 @@ async fn growing_requests_take_turns_and_do_not_wait_for_a_slow_one() {
     let count = server.shared.pool.capacity() / 5 / name.len();
     let transaction = [&b"MULTI\r\n"[..], &encode(&[b"EXISTS", &name]).repeat(count), b"EXEC\r\n"].concat();
     let command = encode(&[vec![&b"EXISTS"[..]], vec![&name[..]; count]].concat());
+
     for (request, replies) in [(transaction, count + 2), (command, 1)] {
-        let (mut slow, started) = (server.connect(), Instant::now());
+        // One client never sends its last byte.
+        let mut slow = server.connect();
+        let started = Instant::now();
         slow.send(&request[..request.len() - 1]).await;
+
+        // Each of the others needs a fifth of the pool.
         let work = async |_| {
             let mut client = server.connect();
             for part in request.chunks(50_000) {
@@ -170,6 +193,7 @@ async fn growing_requests_take_turns_and_do_not_wait_for_a_slow_one() {
             }
         };
         join_all((0..30).map(work)).await;
+
         assert!(started.elapsed() < 4 * SECOND, "{:?}", started.elapsed());
     }
 }
@@ -178,9 +202,11 @@ async fn growing_requests_take_turns_and_do_not_wait_for_a_slow_one() {
 async fn slow_uploads_delay_no_fast_transaction_and_each_other_only_in_a_crowded_pool() {
     let (server, _client) = start(128, Policy::NoEviction).await;
     let part = encode(&[b"EXISTS", &[b'k'; 1_000]]).repeat(20);
+
     // Returns how long the transaction has waited.
     let upload = async |pause: Duration| {
-        let (mut client, started) = (server.connect(), Instant::now());
+        let mut client = server.connect();
+        let started = Instant::now();
         client.expect("MULTI => +OK").await;
         for _ in 0..25 {
             client.send(&part).await;
@@ -192,6 +218,7 @@ async fn slow_uploads_delay_no_fast_transaction_and_each_other_only_in_a_crowded
         client.expect("EXEC => *500 ...").await;
         started.elapsed().saturating_sub(25 * pause)
     };
+
     // A third of the pool, and all of it.
     for (count, fits) in [(20, true), (60, false)] {
         let fast = async {
@@ -208,7 +235,7 @@ async fn slow_uploads_delay_no_fast_transaction_and_each_other_only_in_a_crowded
 #[tokio::test(start_paused = true)]
 async fn uploads_of_single_values_need_no_turn() {
     let (server, _client) = start(32, Policy::NoEviction).await;
-    let (request, started) = (encode(&[b"SET", b"key", &vec![b'v'; 500_000], b"EX", b"9"]), Instant::now());
+    let request = encode(&[b"SET", b"key", &vec![b'v'; 500_000], b"EX", b"9"]);
     let upload = async |_| {
         let mut client = server.connect();
         client.send(&request[..400_000]).await;
@@ -216,7 +243,11 @@ async fn uploads_of_single_values_need_no_turn() {
         client.send(&request[400_000..]).await;
         assert_eq!(client.reply().await, "+OK");
     };
+
+    let started = Instant::now();
     join_all((0..8).map(upload)).await;
+
+    // Each has waited only for its own pause.
     assert_eq!(started.elapsed(), SECOND);
 }
 
@@ -226,12 +257,15 @@ async fn beside_slow_readers_a_transaction_takes_one_value_of_the_largest_size_a
     write_pages(&mut client, 155).await;
     let mut readers = Reservation::new(&server.shared.pool, Direction::Output);
     readers.set(server.shared.pool.capacity());
+
+    // The request ends in the middle of `EXEC`, so the transaction is still open when the pool is checked.
     let set = encode(&[b"SET", b"key", &vec![b'v'; 1 << 20], b"XX"]);
     client.send(&[&b"MULTI\r\n"[..], &set, b"ECHO 'a b'\r\n*1\r\n$4\r\nEX"].concat()).await;
     for reply in ["+OK", "+QUEUED", "+QUEUED"] {
         assert_eq!(client.reply().await, reply);
     }
     assert!(server.shared.pool.used() <= server.shared.pool.size());
+
     client.send(b"EC\r\n").await;
     assert_eq!(client.reply().await, "*2 $-1 a b");
 

@@ -9,12 +9,16 @@ async fn start() -> Server {
     Server::start(RedisConfig { local_nx: vec!["k*".into()], ..Default::default() }, 1 << 20).await
 }
 
+/// A transaction, up to the expected reply of its `EXEC`. That is `*-1` if it was aborted.
 const EXEC: &str = "MULTI => +OK \n INCR n => +QUEUED \n EXEC =>";
 
 #[tokio::test(start_paused = true)]
 async fn any_write_to_a_watched_key_aborts_the_transaction() {
     let server = start().await;
-    let (mut client, mut other) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut other = server.connect();
+
+    // Some of these leave the value as it was.
     for write in [
         "SET k 1 => +OK",
         "SET k 1 => +OK",
@@ -30,6 +34,8 @@ async fn any_write_to_a_watched_key_aborts_the_transaction() {
         other.expect(write).await;
         client.expect(&format!("WATCH k => +OK \n {EXEC} *-1 \n EXISTS n => :0")).await;
     }
+
+    // So do the client's own write, and the expiry of the key.
     client.expect(&format!("WATCH k => +OK \n SET k 1 PX 50 => +OK \n {EXEC} *-1 \n WATCH k => +OK")).await;
     tokio::time::sleep(Duration::from_millis(51)).await;
     client.expect(&format!("{EXEC} *-1")).await;
