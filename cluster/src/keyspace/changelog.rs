@@ -216,14 +216,19 @@ mod tests {
         let known = first.changes.try_recv().unwrap().upgrade().unwrap();
         assert_eq!((known.number, &known.value), (1, &1.into()));
         assert!(first.changes.try_recv().is_err(), "a write to the unwatched key b should not be sent");
+
+        // With the write to `b`, these fill the replay buffer exactly.
         for value in 0..RETAINED_CHANGES as i64 - 1 {
             write(&mut log, if value % 2 == 0 { "a" } else { "b" }, value);
         }
         let resumed = log.subscribe(key("a"), Some(known.number)).unwrap();
         assert_eq!(resumed.missed.len(), RETAINED_CHANGES / 2);
+
         // The first subscriber's queue overflowed, so it was closed.
         assert_eq!(std::iter::from_fn(|| first.changes.try_recv().ok()).count(), QUEUE_CAPACITY);
         assert!(first.changes.is_closed());
+
+        // Resuming fails after an overflow, from the future, and across a reset.
         write(&mut log, "b", 0);
         assert!(log.subscribe(key("a"), Some(known.number)).is_none());
         assert!(log.subscribe(key("a"), Some(log.last() + 1)).is_none());
@@ -236,10 +241,15 @@ mod tests {
         let mut log = Changelog::default();
         log.set_max_bytes(10);
         let mut stalled = log.subscribe(key("a"), None).unwrap();
+
         for value in ["first", "longer than the buffer"] {
             log.record((List::Keys(0), "a".into()), value.into(), None);
         }
-        assert_eq!([(); 2].map(|()| stalled.changes.try_recv().unwrap().upgrade().is_some()), [false, true]);
+
+        let first = stalled.changes.try_recv().unwrap();
+        let latest = stalled.changes.try_recv().unwrap();
+        assert!(first.upgrade().is_none());
+        assert!(latest.upgrade().is_some());
     }
 
     #[test]
@@ -255,14 +265,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_replay_buffer_is_released_only_without_subscribers() {
         let mut log = Changelog::default();
-        let mut subscription = Some(log.subscribe(key("a"), None).unwrap());
+        let subscription = log.subscribe(key("a"), None).unwrap();
         write(&mut log, "a", 1);
-        for retained in [1, 0] {
-            tokio::time::advance(IDLE_TIMEOUT).await;
-            log.release_if_idle();
-            assert_eq!(log.retained.len(), retained);
-            drop(subscription.take());
-        }
+
+        tokio::time::advance(IDLE_TIMEOUT).await;
+        log.release_if_idle();
+        assert_eq!(log.retained.len(), 1);
+
+        drop(subscription);
+        tokio::time::advance(IDLE_TIMEOUT).await;
+        log.release_if_idle();
+        assert_eq!(log.retained.len(), 0);
+
         write(&mut log, "a", 2);
         assert!(log.subscribe(key("a"), Some(1)).is_none(), "resuming past an unrecorded write should fail");
     }

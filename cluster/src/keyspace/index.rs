@@ -368,6 +368,11 @@ mod tests {
     use super::*;
     use crate::keyspace::Stored;
 
+    fn library_index() -> Index {
+        let stores_values = true;
+        Index::new(stores_values, Clock::system())
+    }
+
     fn int(value: i64) -> Option<Cached> {
         Some(Cached::Plain(Stored::Int(value)))
     }
@@ -378,17 +383,25 @@ mod tests {
 
     #[test]
     fn a_watch_reports_each_difference_once_and_keeps_no_backlog() {
-        let index = Index::new(true, Clock::system());
+        let index = library_index();
         for (key, value) in [("a/1", 1), ("a/2", 2), ("a/3", 3), ("b/1", 9)] {
             put(&index, key, value);
         }
+
+        // The watcher knows the current a/2, an outdated a/3, and an a/4 that is gone.
         let known = [("a/2", Stored::Int(2).version()), ("a/3", 7), ("a/4", 8)];
         let watch = index.watch_map(&"a/".into(), known.map(|(key, version)| (key.into(), version)).into());
         let next = |deletions| watch.next(&index, deletions).map(|(key, value, _)| (key.to_string(), value));
-        assert_eq!(next(false), Some(("a/3".into(), int(3))), "unchanged a/2 and deleted a/4 should be skipped");
-        assert_eq!(next(false), Some(("a/1".into(), int(1))));
-        assert_eq!(next(false), None);
-        assert_eq!(next(true), Some(("a/4".into(), None)));
+        // Only the second reports deletions.
+        let next_value = || next(false);
+        let next_change = || next(true);
+
+        assert_eq!(next_value(), Some(("a/3".into(), int(3))), "unchanged a/2 and deleted a/4 should be skipped");
+        assert_eq!(next_value(), Some(("a/1".into(), int(1))));
+        assert_eq!(next_value(), None);
+        assert_eq!(next_change(), Some(("a/4".into(), None)));
+
+        // Keys that come and go are not queued, and two writes of one key are queued once.
         for key in (0..100).map(|key| format!("a/new {key}")) {
             put(&index, &key, 0);
             index.set_key(&key, None);
@@ -396,17 +409,24 @@ mod tests {
         put(&index, "a/1", 5);
         put(&index, "a/1", 3);
         assert_eq!(watch.backlog(), 1);
-        assert_eq!(next(true), Some(("a/1".into(), int(3))));
-        assert_eq!(next(true), None);
+        assert_eq!(next_change(), Some(("a/1".into(), int(3))));
+        assert_eq!(next_change(), None);
     }
 
     #[test]
     fn reads_dropped_watches_and_emptied_maps_leave_nothing_behind() {
-        let index = Index::new(true, Clock::system());
+        let index = library_index();
         put(&index, "a/1", 1);
         index.set_key("a/1", None);
-        assert_eq!((index.get("b/1"), index.counter("c"), index.map_len("b/"), index.set_len("s")), (None, None, 0, 0));
-        drop((index.watch_map(&"b/".into(), BTreeMap::new()), index.watch_counter(&"c".into())));
+
+        assert_eq!(index.get("b/1"), None);
+        assert_eq!(index.counter("c"), None);
+        assert_eq!(index.map_len("b/"), 0);
+        assert_eq!(index.set_len("s"), 0);
+
+        drop(index.watch_map(&"b/".into(), BTreeMap::new()));
+        drop(index.watch_counter(&"c".into()));
+
         let entries = index.read();
         assert_eq!(entries.keys.len() + entries.map_lens.len() + entries.counters.len() + entries.sets.len(), 0);
         assert!(index.map_watches.is_empty() && index.counter_watches.is_empty());

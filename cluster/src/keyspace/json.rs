@@ -184,8 +184,10 @@ mod tests {
 
     #[test]
     fn each_event_is_one_tagged_line() {
-        let (key, value) = (Value::Text("a\n\""), Value::Int(-1));
+        let key = Value::Text("a\n\"");
+        let value = Value::Int(-1);
         let changed = |change| Event::Changed { by: "n1", change };
+
         for (event, line) in [
             (changed(Applied::Inserted(key)), r#"{"change":"set","value":"a\n\"","by":"n1"}"#),
             (changed(Applied::Counted(1 << 63)), r#"{"change":"counter","value":"9223372036854775808","by":"n1"}"#),

@@ -217,16 +217,24 @@ mod tests {
             prefix in "[\\x00-\\x02\u{10ffff}]{0,2}",
             from in "[\\x00-\\x02\u{10ffff}]{0,3}",
         ) {
-            let (mut set, list, mut found) = (NameSet::default(), List::Elements("a".into()), Vec::new());
-            let mut names: Vec<_> = names.iter().map(|(text, is_int)| Name { is_int: *is_int, ..(&**text).into() }).collect();
+            let list = List::Elements("a".into());
+            let neighbor = List::Elements("a\0".into());
+            let to_name = |(text, is_int): &(String, bool)| Name { is_int: *is_int, ..text.as_str().into() };
+            let mut names: Vec<_> = names.iter().map(to_name).collect();
+
+            // The names of the neighboring list must not show.
+            let mut set = NameSet::default();
             for name in &names {
                 set.insert(&path(&list, &name.bytes, name.is_int));
-                set.insert(&path(&List::Elements("a\0".into()), &name.bytes, false));
+                set.insert(&path(&neighbor, &name.bytes, false));
             }
+
             names.retain(|name| name.bytes.starts_with(prefix.as_bytes()));
             prop_assert_eq!(Listing(&set).count(&list, &prefix), names.len());
+
             names.retain(|name| *name.bytes >= *from.as_bytes());
-            Listing(&set).visit(&list, &prefix, &(&*from).into(), |name| {
+            let mut found = Vec::new();
+            Listing(&set).visit(&list, &prefix, &from.as_str().into(), |name| {
                 found.push(name);
                 true
             });

@@ -173,12 +173,17 @@ mod tests {
         for (name, skipped, prefix) in [("a/b:c", 0, "a/"), ("a/b:c", 2, "a/b:"), ("a/b:c", 4, "a/b:c"), ("", 0, "")] {
             assert_eq!(prefix_of(name, skipped), prefix);
         }
+
+        // A long prefix is cut between two characters.
         assert_eq!(prefix_of(&("€".repeat(30) + "/"), 0), "€".repeat(21));
     }
 
     #[test]
     fn a_large_prefix_is_found_among_more_prefixes_than_are_tracked() {
-        let (mut scan, one) = (UsageScan::new(""), Share { entries: 1, bytes: 10 });
+        let mut scan = UsageScan::new("");
+        let one = Share { entries: 1, bytes: 10 };
+
+        // The large prefix appears only when the table has long been full.
         for at in 0..3 * TRACKED_PREFIXES_MAX {
             scan.count("keys", Some(&at.to_string()), one);
             if at >= 2 * TRACKED_PREFIXES_MAX {
@@ -186,6 +191,7 @@ mod tests {
             }
             assert!(scan.prefixes.len() <= TRACKED_PREFIXES_MAX);
         }
+
         let usage = scan.finish(1);
         assert!(usage.approximate && usage.prefixes[0].prefix.as_deref() == Some("late/"), "{usage:?}");
         assert_eq!(usage.prefixes[0].share.entries + usage.other_prefixes.entries, usage.kinds[0].share.entries);
