@@ -49,7 +49,7 @@ fn run_steps<S: Application>(
 
         world.take(step, recipe, cache)?;
         let was_visited = visit(world);
-        if was_visited && surviving & !world.surviving() == 0 {
+        if was_visited && surviving.difference(world.surviving()).is_empty() {
             return Ok(());
         }
     }

@@ -30,6 +30,7 @@ mod observe;
 mod packet;
 mod recipe;
 mod search;
+mod sets;
 mod snapshot;
 mod step;
 mod trail;
@@ -346,11 +347,6 @@ pub struct Report {
     pub found: Option<Found>,
     /// A trail whose output on the heap differs from its output on fixed storage.
     pub other_on_heap: Option<Trail>,
-}
-
-/// Whether a bitmap of nodes contains a node.
-fn has_node(bitmap: u8, node: impl Into<usize>) -> bool {
-    (bitmap >> node.into()) & 1 == 1
 }
 
 /// Returns the variant name of a core rule that can be disabled.

@@ -5,6 +5,7 @@ use rumormill_core::id::Members;
 use rumormill_core::{Instant, Member, Node, NodeIndex};
 
 use super::NODES_MAX;
+use super::sets::NodeSet;
 
 /// The ids of the nodes of a search.
 const IDS: [&str; NODES_MAX] = ["n0", "n1", "n2", "n3"];
@@ -34,20 +35,19 @@ pub(super) fn number<S: Application>(members: &Members<S>, node: NodeIndex) -> u
     members.id(node).strip_prefix('n').and_then(|number| number.parse().ok()).unwrap_or(NODES_MAX)
 }
 
-/// A bitmap of the members that a node knows.
-pub(super) fn members<S: Application>(node: &Node<S>) -> u8 {
-    bitmap(member(node), |_| true)
+/// The members that a node knows.
+pub(super) fn members<S: Application>(node: &Node<S>) -> NodeSet {
+    members_where(member(node), |_| true)
 }
 
-/// A bitmap of the members that a node reports as having its state.
-pub(super) fn agreeing<S: Application>(node: &Node<S>) -> u8 {
-    bitmap(member(node), |peer| member(node).standing(*peer, Instant::ZERO).agrees)
+/// The members that a node reports as having its state.
+pub(super) fn agreeing<S: Application>(node: &Node<S>) -> NodeSet {
+    members_where(member(node), |peer| member(node).standing(*peer, Instant::ZERO).agrees)
 }
 
-fn bitmap<S: Application>(member: &Member<S>, is_included: impl Fn(&NodeIndex) -> bool) -> u8 {
+fn members_where<S: Application>(member: &Member<S>, is_included: impl Fn(&NodeIndex) -> bool) -> NodeSet {
     let members = &member.replica().causality.members;
-    let bit = |node| 1_u8.checked_shl(number(members, node) as u32).unwrap_or(0);
-    members.ranks().iter().filter(is_included).fold(0, |all, node| all | bit(node))
+    members.ranks().iter().filter(is_included).map(|node| number(members, node)).collect()
 }
 
 /// A node's current epoch and the number of changes that it has made in it, including those waiting for the disk.

@@ -4,7 +4,8 @@ use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Limits, Storage as _};
 use rumormill_core::{Config, ConfigError, Strategy};
 
-use super::{Clocks, Fewer, NODES_MAX, Options, Reach, Strategies, has_node};
+use super::sets::NodeSet;
+use super::{Clocks, Fewer, NODES_MAX, Options, Reach, Strategies};
 
 /// The allowed wall clock skew, in milliseconds. It exceeds any trail, because temporarily rejected timestamps are
 /// outside the scope of the search.
@@ -19,8 +20,8 @@ pub(super) struct Recipe {
     pub(super) members: usize,
     pub(super) without: Vec<Rule>,
     pub(super) greeted: bool,
-    /// A bitmap of the nodes with the small capacities.
-    pub(super) small: u8,
+    /// The nodes with the small capacities.
+    pub(super) small: NodeSet,
     pub(super) lenient: bool,
     pub(super) clocks: Clocks,
     /// Whether the order of the messages in flight distinguishes states. It does in a search by detours, because the
@@ -62,7 +63,7 @@ impl Recipe {
             members: options.members.unwrap_or(options.nodes),
             without: options.without.clone(),
             greeted: options.greeted,
-            small: options.small.map_or(0, |at| 1 << at),
+            small: options.small.map(usize::from).into_iter().collect(),
             lenient: options.lenient,
             clocks: options.clocks,
             in_order: matches!(options.reach, Reach::Detours(_)),
@@ -72,6 +73,6 @@ impl Recipe {
 
     /// Whether a node has the small capacities.
     pub(super) fn is_small(&self, at: usize) -> bool {
-        has_node(self.small, at)
+        self.small.contains(at)
     }
 }

@@ -18,8 +18,9 @@ use super::disk::Disk;
 use super::observe::OwnChanges;
 use super::packet::Packet;
 use super::recipe::Recipe;
+use super::sets::NodeSet;
 use super::violation::Violation;
-use super::{Fewer, NODES_MAX, has_node, hash, observe};
+use super::{Fewer, NODES_MAX, hash, observe};
 
 /// The wall time when all clocks are at 0, in microseconds since 1970.
 const EPOCH_US: u64 = 1_700_000_000_000_000;
@@ -37,15 +38,15 @@ pub(super) struct Snapshot<S: Application> {
     pub(super) incarnation: u64,
     /// Each member's incarnation in the node's view.
     pub(super) view: [Option<u64>; NODES_MAX],
-    /// A bitmap of the members that the node knows.
-    pub(super) members: u8,
+    /// The members that the node knows.
+    pub(super) members: NodeSet,
     pub(super) own: OwnChanges,
     /// The latest timestamp that it issued or saw.
     pub(super) clock_us: u64,
     pub(super) sum: Sum,
     pub(super) is_settled: bool,
-    /// A bitmap of the members that the node reports as having its state. Programs wait for that.
-    pub(super) agreeing: u8,
+    /// The members that the node reports as having its state. Programs wait for that.
+    pub(super) agreeing: NodeSet,
     pub(super) tombstones: usize,
     /// Its next timer deadline, on its own clock.
     pub(super) due_us: Option<u64>,
@@ -209,7 +210,7 @@ impl<S: Application> StepCache<S> {
     }
 }
 
-/// Starts a node and delivers `init` with the members in the bitmap `list`, followed by a client request if the recipe
+/// Starts a node and delivers `init` with the members in `list`, followed by a client request if the recipe
 /// requires one.
 pub(super) fn boot<S: Application>(
     recipe: &Recipe,
@@ -217,17 +218,17 @@ pub(super) fn boot<S: Application>(
     incarnation: u64,
     clock_us: u64,
     mut disk: Disk,
-    list: u8,
+    list: NodeSet,
     cache: &mut StepCache<S>,
 ) -> Rc<StepResult<S>> {
     let history = hash::word(hash::word(hash::word(disk.hash(), at as u64), incarnation), clock_us);
-    let history = hash::word(history, u64::from(list));
+    let history = hash::word(history, u64::from(list.bits()));
 
     cache.get_or_compute(history, |mut collector| {
         let config = Config { incarnation, ..recipe.configs[at] };
         let mut node = AnyNode::<S>::new(config, recipe, at);
 
-        let ids = (0..recipe.nodes).filter(|node| has_node(list, *node));
+        let ids = (0..recipe.nodes).filter(|node| list.contains(*node));
         let ids = ids.map(|node| format!("\"n{node}\"")).collect::<Vec<_>>().join(",");
         let line = |body: &str| format!("{{\"src\":\"c0\",\"dest\":\"n{at}\",\"body\":{{{body}}}}}").into_bytes();
         let init = format!("\"type\":\"init\",\"msg_id\":1,\"node_id\":\"n{at}\",\"node_ids\":[{ids}]");
@@ -266,12 +267,12 @@ impl<S: Application> Snapshot<S> {
             history,
             incarnation: 0,
             view: [None; NODES_MAX],
-            members: 0,
+            members: NodeSet::EMPTY,
             own: OwnChanges { epoch: 0, last_seq: 0 },
             clock_us: 0,
             sum: Sum::default(),
             is_settled: false,
-            agreeing: 0,
+            agreeing: NodeSet::EMPTY,
             tombstones: 0,
             due_us: None,
             newest: [(0, 0); NODES_MAX],

@@ -13,10 +13,11 @@ use super::disk::Disk;
 use super::observe::OwnChanges;
 use super::packet::{NUMBER, Packet};
 use super::recipe::Recipe;
+use super::sets::NodeSet;
 use super::snapshot::{self, Held, Input, Snapshot, StepCache};
 use super::step::{Parcel, Step};
 use super::violation::Violation;
-use super::{NODES_MAX, has_node, hash};
+use super::{NODES_MAX, hash};
 
 mod choices;
 mod judge;
@@ -109,15 +110,15 @@ pub(super) struct World<S: Application> {
     clocks: [u64; NODES_MAX],
     /// See [`Recipe::in_order`].
     in_order: bool,
-    /// A bitmap of the dead nodes.
-    dead: u8,
-    /// A bitmap of the isolated nodes.
-    cut: u8,
-    /// A bitmap of the nodes whose removal a client has requested.
-    removed: u8,
+    /// The dead nodes.
+    dead: NodeSet,
+    /// The isolated nodes.
+    cut: NodeSet,
+    /// The nodes whose removal a client has requested.
+    removed: NodeSet,
     /// The nodes that were asked to leave, and those of them whose handover may have gone to a node that then crashed.
-    leaving: u8,
-    orphaned: u8,
+    leaving: NodeSet,
+    orphaned: NodeSet,
     pub(super) left: Left,
     /// Messages sent so far, by sender and receiver.
     sent: [[u32; NODES_MAX]; NODES_MAX],
@@ -149,11 +150,11 @@ impl<S: Application> World<S> {
             net: Vec::new(),
             clocks: [0; NODES_MAX],
             in_order: recipe.in_order,
-            dead: 0,
-            cut: 0,
-            removed: 0,
-            leaving: 0,
-            orphaned: 0,
+            dead: NodeSet::EMPTY,
+            cut: NodeSet::EMPTY,
+            removed: NodeSet::EMPTY,
+            leaving: NodeSet::EMPTY,
+            orphaned: NodeSet::EMPTY,
             left,
             sent: [[0; NODES_MAX]; NODES_MAX],
             incarnations: [INCARNATION_STEP; NODES_MAX],
@@ -176,7 +177,7 @@ impl<S: Application> World<S> {
     /// A hash of everything that determines the future: nodes, clocks, messages, remaining faults and writes, and ended
     /// incarnations.
     pub(super) fn key(&self) -> u128 {
-        let left = self.left.word() << 8 | u128::from(self.cut);
+        let left = self.left.word() << 8 | u128::from(self.cut.bits());
         let hash = hash::word(hash::word(self.fair_key(), left as u64), (left >> 64) as u64);
         let past = self.past.iter().map(|past| hash::part(past.history, 100 + past.node as u64));
         past.fold(hash, u128::wrapping_add)
@@ -191,7 +192,8 @@ impl<S: Application> World<S> {
         let place = |at: usize| if self.in_order { at as u64 } else { 0 };
         let packets = self.net.iter().enumerate().map(|(at, flight)| hash::part(flight.packet.hash, 200 + place(at)));
 
-        let departures = u128::from(self.removed) << 16 | u128::from(self.leaving) << 8 | u128::from(self.orphaned);
+        let departures = [self.removed, self.leaving, self.orphaned].map(NodeSet::bits);
+        let departures = departures.into_iter().fold(0, |all, bits| all << 8 | u128::from(bits));
         nodes.chain(packets).fold(hash::part(departures, 99), u128::wrapping_add)
     }
 
@@ -213,14 +215,14 @@ impl<S: Application> World<S> {
         let Some(fewer) = left.checked_sub(1) else { return Ok(false) };
         let exists = |node: u8| usize::from(node) < self.snapshots.len();
         let names_missing_node = matches!(step, Step::Join(_, who) | Step::Remove(_, who) if !exists(who));
-        if !exists(at) || has_node(self.dead, at) || names_missing_node {
+        if !exists(at) || self.dead.contains(at) || names_missing_node {
             return Ok(false);
         }
 
         *left = fewer;
         match step {
-            Step::Remove(_, who) => self.removed |= 1 << who,
-            Step::Leave(at) => self.leaving |= 1 << at,
+            Step::Remove(_, who) => self.removed.insert(who),
+            Step::Leave(at) => self.leaving.insert(at),
             _ => {}
         }
 
@@ -336,7 +338,7 @@ impl<S: Application> World<S> {
 
         // The step is possible, so the state may change from here on.
         *left = fewer;
-        self.orphaned |= self.leaving;
+        self.orphaned = self.orphaned.union(self.leaving);
         let before = self.before(at);
         self.close_incarnation(before.past.clone());
         self.start_node(at, incarnation, disk.after_crash(), recipe, cache)?;
@@ -360,16 +362,16 @@ impl<S: Application> World<S> {
         match step {
             Step::Kill(at) if self.is_alive(at) && self.left.deaths > 0 => {
                 self.left.deaths -= 1;
-                self.dead |= 1 << at;
-                self.orphaned |= self.leaving;
+                self.dead.insert(at);
+                self.orphaned = self.orphaned.union(self.leaving);
                 self.net.retain(|flight| flight.packet.to != at);
             }
-            Step::Cut(at) if self.is_alive(at) && !has_node(self.cut, at) && self.left.cuts > 0 => {
+            Step::Cut(at) if self.is_alive(at) && !self.cut.contains(at) && self.left.cuts > 0 => {
                 self.left.cuts -= 1;
-                self.cut |= 1 << at;
+                self.cut.insert(at);
                 self.net.retain(|flight| flight.packet.to != at && flight.packet.from != at);
             }
-            Step::Heal(at) if self.is_alive(at) && has_node(self.cut, at) => self.cut &= !(1 << at),
+            Step::Heal(at) if self.is_alive(at) && self.cut.contains(at) => self.cut.remove(at),
             _ => return false,
         }
         true
@@ -377,7 +379,7 @@ impl<S: Application> World<S> {
 
     /// Heals all partitions.
     pub(super) fn heal(&mut self) {
-        self.cut = 0;
+        self.cut = NodeSet::EMPTY;
     }
 
     /// Whether the node exists and is not dead.
@@ -386,11 +388,11 @@ impl<S: Application> World<S> {
     }
 
     fn may_overhear(&self, at: u8, parcel: Parcel) -> bool {
-        self.is_alive(at) && !has_node(self.cut, at) && at != parcel.from && at != parcel.to
+        self.is_alive(at) && !self.cut.contains(at) && at != parcel.from && at != parcel.to
     }
 
     fn is_dead(&self, at: usize) -> bool {
-        has_node(self.dead, at)
+        self.dead.contains(at)
     }
 
     /// The time on the most advanced clock, in microseconds.
@@ -426,10 +428,10 @@ impl<S: Application> World<S> {
         cache: &mut StepCache<S>,
     ) -> Result<(), Violation> {
         self.incarnations[at] = self.incarnations[at].max(incarnation);
-        let initial = if at < recipe.members { (1 << recipe.members) - 1 } else { 1 << at };
+        let initial = if at < recipe.members { (0..recipe.members).collect() } else { NodeSet::EMPTY.with(at) };
         let members = match self.snapshots.get(at) {
             // A node without a disk restarts with the list of its previous members.
-            Some(previous) if !recipe.configs[at].durable => previous.members | 1 << at,
+            Some(previous) if !recipe.configs[at].durable => previous.members.with(at),
             Some(_) | None => initial,
         };
 
@@ -533,7 +535,7 @@ impl<S: Application> World<S> {
         for packet in packets {
             let number = &mut self.sent[at][usize::from(packet.to)];
             *number += 1;
-            let is_lost = has_node(self.dead | self.cut, packet.to) || has_node(self.cut, at);
+            let is_lost = self.dead.union(self.cut).contains(packet.to) || self.cut.contains(at);
             if !is_lost {
                 self.net.push(Flight { packet: Rc::clone(packet), number: *number });
             }

@@ -4,10 +4,10 @@ use rumormill_core::Strategy;
 use rumormill_core::data_type::Application;
 
 use super::{Left, World};
+use crate::explore::Clocks;
 use crate::explore::contents::Kind;
 use crate::explore::recipe::Recipe;
 use crate::explore::step::Step;
-use crate::explore::{Clocks, has_node};
 
 impl<S: Application> World<S> {
     /// Lists the possible steps. Identical messages yield one step.
@@ -59,9 +59,9 @@ impl<S: Application> World<S> {
         }
 
         if self.left.cuts > 0 {
-            all.extend(nodes.clone().filter(|at| !has_node(self.cut, *at)).map(Step::Cut));
+            all.extend(nodes.clone().filter(|at| !self.cut.contains(*at)).map(Step::Cut));
         }
-        all.extend(nodes.filter(|at| has_node(self.cut, *at)).map(Step::Heal));
+        all.extend(nodes.filter(|at| self.cut.contains(*at)).map(Step::Heal));
 
         all.extend(parcels().map(Step::Deliver));
     }
@@ -69,7 +69,7 @@ impl<S: Application> World<S> {
     /// Whether clients may write at a node. A node that started alone must join a cluster first.
     fn may_write(&self, at: u8, recipe: &Recipe) -> bool {
         let at = usize::from(at);
-        at < recipe.members || self.snapshots.get(at).is_some_and(|snapshot| snapshot.members.count_ones() > 1)
+        at < recipe.members || self.snapshots.get(at).is_some_and(|snapshot| snapshot.members.len() > 1)
     }
 
     /// Lists the possible membership requests.
@@ -84,17 +84,17 @@ impl<S: Application> World<S> {
             let known = self.snapshots[usize::from(at)].members;
 
             // An operator asks only a node that the other members know.
-            let remaining = known & !(self.dead | self.removed);
+            let remaining = known.difference(self.dead.union(self.removed));
             let is_known_to_all = nodes
                 .clone()
-                .filter(|other| has_node(remaining, *other))
-                .all(|other| has_node(self.snapshots[usize::from(other)].members, at));
+                .filter(|other| remaining.contains(*other))
+                .all(|other| self.snapshots[usize::from(other)].members.contains(at));
             if !is_known_to_all {
                 continue;
             }
 
             let others = nodes.clone().filter(|who| *who != at);
-            let (members, strangers): (Vec<u8>, Vec<u8>) = others.partition(|who| has_node(known, *who));
+            let (members, strangers): (Vec<u8>, Vec<u8>) = others.partition(|who| known.contains(*who));
             if joins > 0 {
                 all.extend(strangers.into_iter().map(|who| Step::Join(at, who)));
             }
