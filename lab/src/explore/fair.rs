@@ -13,8 +13,16 @@ const STEPS_MAX: usize = 10_000;
 /// Only this many initial steps of a run are cached. Later steps rarely recur in another run.
 const CACHED_STEPS: usize = 4;
 
-/// Runs the fair schedule and checks the final state. `visit` is called with each intermediate state, and returns
-/// whether it was visited before. If so, and nothing was lost since the start of this run, the run ends early.
+/// Whether another fair run has passed through a state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Visit {
+    /// That run checks everything that follows from the state.
+    Judged,
+    Unjudged,
+}
+
+/// Runs the fair schedule and checks the final state. `visit` is called with each intermediate state. The run ends early
+/// at a state that is judged, unless a write was lost since the start of this run.
 ///
 /// # Errors
 /// The invariant that was violated during or at the end of the run.
@@ -22,7 +30,7 @@ pub(super) fn run<S: Application>(
     world: &mut World<S>,
     recipe: &Recipe,
     cache: &mut StepCache<S>,
-    visit: impl FnMut(&World<S>) -> bool,
+    visit: impl FnMut(&World<S>) -> Visit,
 ) -> Result<(), Violation> {
     let ended = run_steps(world, recipe, cache, visit);
     cache.in_place = false;
@@ -33,7 +41,7 @@ fn run_steps<S: Application>(
     world: &mut World<S>,
     recipe: &Recipe,
     cache: &mut StepCache<S>,
-    mut visit: impl FnMut(&World<S>) -> bool,
+    mut visit: impl FnMut(&World<S>) -> Visit,
 ) -> Result<(), Violation> {
     world.heal();
     let surviving = world.surviving();
@@ -48,8 +56,8 @@ fn run_steps<S: Application>(
         }
 
         world.take(step, recipe, cache)?;
-        let was_visited = visit(world);
-        if was_visited && surviving.difference(world.surviving()).is_empty() {
+        let visited = visit(world);
+        if visited == Visit::Judged && surviving.difference(world.surviving()).is_empty() {
             return Ok(());
         }
     }

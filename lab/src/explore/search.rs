@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use rumormill_core::storage::Storage as _;
 
+use super::fair::{self, Visit};
 use super::recipe::Recipe;
 use super::snapshot::StepCache;
 use super::step::Step;
@@ -19,7 +20,7 @@ use super::trail::{Memory, Trail, replay_quietly};
 use super::violation::Violation;
 use super::visited::Visited;
 use super::world::{Left, World};
-use super::{Ended, Few, Found, HEAP_LIMITS, Options, Reach, Report, fair};
+use super::{Ended, Few, Found, HEAP_LIMITS, Options, Reach, Report};
 
 /// One in this many leaves is rerun on the heap.
 const SAMPLE: u64 = 20_000;
@@ -87,8 +88,9 @@ struct Shared<'o> {
     jobs: usize,
     /// Visited states, with their remaining budgets.
     visited: Visited,
-    /// Leaves, regardless of their remaining faults, and the first states of fair runs.
-    fair: Visited,
+    /// The states whose fair run has been checked: leaves, regardless of their remaining faults, and the first states
+    /// of fair runs.
+    judged: Visited,
     queue: Mutex<Vec<SharedJob>>,
     more: Condvar,
     idle: AtomicUsize,
@@ -127,7 +129,7 @@ pub fn run_with(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> R
         recipe: recipe(Few::LIMITS)?,
         jobs: if options.jobs == 0 { cores } else { options.jobs },
         visited: Visited::new(),
-        fair: Visited::new(),
+        judged: Visited::new(),
         queue: Mutex::default(),
         more: Condvar::new(),
         idle: AtomicUsize::new(0),
@@ -212,7 +214,7 @@ impl Shared<'_> {
     fn refresh_progress(&self, started: Instant) -> Progress {
         let mut progress = lock(&self.progress);
         progress.elapsed = started.elapsed();
-        progress.bytes = self.visited.bytes() + self.fair.bytes();
+        progress.bytes = self.visited.bytes() + self.judged.bytes();
         progress.distinct = self.visited.len() as u64;
         *progress
     }
@@ -468,7 +470,7 @@ impl<'s, 'o> Worker<'s, 'o> {
 
     /// Heals a state and runs the fair schedule to the end.
     fn check_leaf(&mut self, world: &World<Few>, path: Option<&Rc<Path>>) {
-        let is_new = self.shared.fair.offer(world.fair_key(), 0);
+        let is_new = self.shared.judged.offer(world.fair_key(), 0);
         if !is_new {
             return;
         }
@@ -479,10 +481,10 @@ impl<'s, 'o> Worker<'s, 'o> {
         let ended = fair::run(&mut world, &self.shared.recipe, &mut self.cache, |world| {
             steps += 1;
             if steps > KNOWN_STEPS {
-                return false;
+                return Visit::Unjudged;
             }
-            let is_new = self.shared.fair.offer(world.fair_key(), 0);
-            !is_new
+            let is_new = self.shared.judged.offer(world.fair_key(), 0);
+            if is_new { Visit::Unjudged } else { Visit::Judged }
         });
         self.leaf_steps += self.cache.inputs - before;
         self.leaves += 1;

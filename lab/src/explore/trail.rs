@@ -122,7 +122,7 @@ fn walk<S: Application>(
     }
 
     done.broken_at = None;
-    let ended = fair::run(&mut world, recipe, cache, |_| false);
+    let ended = fair::run(&mut world, recipe, cache, |_| fair::Visit::Unjudged);
     transcribe(&mut done.told, "heal, and run fairly", &world, cache);
     ended
 }
