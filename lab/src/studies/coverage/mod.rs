@@ -26,6 +26,7 @@ mod tests;
 pub mod theory;
 
 use rumormill_core::Strategy;
+use rumormill_core::config::INTERVAL_MS;
 use rumormill_core::gossip::Rule;
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +39,7 @@ use cluster::Cluster;
 
 /// The longest gossip interval that the node accepts. Anti-entropy starts about five intervals after the first push, by
 /// which time all pushes are over.
-pub const PUSH_INTERVAL_MS: u32 = 60_000;
+pub const PUSH_INTERVAL_MS: u32 = INTERVAL_MS.1;
 /// The value is broadcast this long after the start, once the nodes have exchanged their first messages.
 const QUIET_US: Micros = 10 * SECOND;
 /// A run ends after this time, even if not all nodes have the value and are silent.
