@@ -1,17 +1,17 @@
 //! Summarizes the runs of `rumormill-lab sim --seeds`.
 
+mod limits;
+
 use std::fmt::Write as _;
 use std::path::Path;
 
 use rumormill_core::rare::Rare;
 
 use super::this_command;
-use crate::check::members::{DELETED_DURING_TURNOVER, SPLIT_BY_TURNOVER};
-use crate::check::protocol::REUSED_NUMBER;
-use crate::diagnostic::{Diagnosis, Diagnostic};
+use crate::diagnostic::Diagnosis;
 use crate::judgement::{Judgement, Validity};
-use crate::sim::{Simulated, full_stores};
-use crate::trace::{FaultChange, Trace};
+use crate::sim::Simulated;
+use crate::trace::FaultChange;
 
 /// The summary of one of many runs.
 pub(super) struct RunSummary {
@@ -85,25 +85,11 @@ impl RunSummary {
     pub(super) fn of(done: &Simulated, diagnosis: &Diagnosis) -> Self {
         let Diagnosis { judgement, diagnostics } = diagnosis;
         let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
-        let is_split = diagnostics.iter().any(|diagnostic| diagnostic.rule == SPLIT_BY_TURNOVER);
-        let has_wrong_members = diagnostics
-            .iter()
-            .any(|diagnostic| diagnostic.checker == "members" && diagnostic.validity == Validity::Invalid);
-        // The others keep probing a member whose departure was undone.
-        let is_departure_undone = done.trace.journeys.has_lowered_incarnation && has_wrong_members;
-
-        let is_limit = |diagnostic: &Diagnostic| {
-            diagnostic.rule == DELETED_DURING_TURNOVER
-                || is_split && may_follow_from_a_split(diagnostic)
-                || may_follow_from_a_repeated_incarnation(diagnostic, &done.trace)
-                || is_departure_undone && ["members", "silence"].contains(&diagnostic.checker)
-                || full_stores::explain(done, diagnostic.rule)
-        };
 
         Self {
             seed: done.settings.seed,
             validity: judgement.validity,
-            is_limit: diagnostics.iter().filter(|diagnostic| diagnostic.validity == Validity::Invalid).all(is_limit),
+            is_limit: limits::explain_all(done, diagnostics),
             reason: worst.map(|finding| (finding.checker.to_owned(), finding.message.clone())),
             wrong: judgement
                 .findings
@@ -119,27 +105,6 @@ impl RunSummary {
             kills: done.trace.faults.iter().filter(|event| matches!(event.what, FaultChange::Kill { .. })).count(),
             steps: done.steps,
         }
-    }
-}
-
-/// Groups that do not know each other miss each other's writes, and keep probing the members that have departed.
-fn may_follow_from_a_split(diagnostic: &Diagnostic) -> bool {
-    !["protocol", "phantom", "monotonic", "storm"].contains(&diagnostic.checker)
-        && diagnostic.rule != "returned-members"
-}
-
-/// Two processes with one incarnation generate the same ids and dots, and the changes of one can hide those of the
-/// other. The nodes must still agree and go quiet.
-fn may_follow_from_a_repeated_incarnation(diagnostic: &Diagnostic, trace: &Trace) -> bool {
-    let repeated = &trace.journeys.nodes_with_repeated_incarnation;
-    if repeated.is_empty() {
-        return false;
-    }
-
-    match diagnostic.checker {
-        "protocol" => diagnostic.rule == REUSED_NUMBER && trace.journeys.nodes_with_reused_numbers.is_subset(repeated),
-        "phantom" | "storm" | "silence" => false,
-        _ => diagnostic.rule != "different-memory",
     }
 }
 
@@ -287,26 +252,4 @@ fn command_of(seed: u64) -> String {
     }
     words.push(format!("--seed {seed}"));
     words.join(" ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::check::testing::Run;
-    use crate::settings::Workload;
-    use crate::trace::Misdeed;
-
-    #[test]
-    fn a_repeated_incarnation_excuses_only_the_numbers_of_its_own_node() {
-        let mut run = Run::new(Workload::Broadcast, 3);
-        run.complain(100, 0, Misdeed::NumberTwice, "a change previously had different content");
-        let diagnostic = run.diagnostic("protocol");
-
-        run.trace.journeys.nodes_with_repeated_incarnation.insert(1);
-        run.trace.journeys.nodes_with_reused_numbers.insert(1);
-        assert!(may_follow_from_a_repeated_incarnation(&diagnostic, &run.trace));
-
-        run.trace.journeys.nodes_with_reused_numbers.insert(2);
-        assert!(!may_follow_from_a_repeated_incarnation(&diagnostic, &run.trace));
-    }
 }

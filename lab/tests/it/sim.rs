@@ -459,3 +459,50 @@ fn starts_without_state_under_a_stopped_or_late_clock_are_a_documented_limit() {
         assert!(out.contains("2 of the invalid runs met a documented limit"), "{out}");
     }
 }
+
+/// The totals of `sim --summary`.
+struct Totals {
+    invalid: usize,
+    /// The invalid runs that met a documented limit.
+    excused: usize,
+}
+
+/// Runs `sim` with a schedule. `name` keeps the files of concurrent tests apart.
+fn totals(name: &str, schedule: &str, options: &str) -> Totals {
+    let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
+    std::fs::write(folder.join(format!("{name}.schedule")), schedule).unwrap();
+    let command = format!("sim --schedule {name}.schedule --summary {name}.txt {options}");
+
+    let (status, out, err) = crate::cli::lab(&command.split_whitespace().collect::<Vec<_>>());
+    assert!(matches!(status, Some(0 | 1)), "{out}{err}");
+
+    let summary = std::fs::read_to_string(folder.join(format!("{name}.txt"))).unwrap();
+    let total = |label: &str| summary.lines().find_map(|line| line.strip_prefix(label)).unwrap().parse().unwrap();
+    Totals { invalid: total("invalid "), excused: total("apart ") }
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn a_stopped_clock_does_not_excuse_the_keys_of_other_nodes() {
+    // n4 repeats an incarnation, but only n0 to n2 write. Without the watermark, keys that they have deleted return.
+    let schedule = "0 loss 0.3\n1 clock n4 rate 0\n1.2 replace n4\n1.4 replace n4\n";
+    let options = "-w kv --delete-share 0.5 --keys 30 --node-count 5 --writers 3 --rate 30 --time-limit 6 \
+                   --latency 300 --latency-dist exponential --network precise --seeds 32 --without Floor";
+
+    let totals = totals("stopped-clock", schedule, options);
+
+    // Runs in which n4 only reuses its own dots are excused.
+    assert!(totals.invalid > totals.excused, "all {} invalid runs are excused", totals.invalid);
+}
+
+#[test]
+fn a_late_clock_does_not_excuse_the_failed_join_of_another_node() {
+    // The join of n5 never finishes, because the tables of the five members are full.
+    let schedule = "1 clock n4 -400\n1.2 replace n4\n3 join n5\n";
+    let options = "-w g-set --node-count 5 --rate 2 --ops-until 1 --time-limit 6 --seeds 2 -- --max-nodes 5";
+
+    let totals = totals("late-clock", schedule, options);
+
+    assert_eq!(totals.invalid, 2);
+    assert_eq!(totals.excused, 0);
+}
