@@ -6,7 +6,8 @@
 //!
 //! Other runs need an estimate. Its bounds are those of the protocol for up to 25 nodes, a 460 ms gossip interval and a
 //! 100 ms delay. They grow with the interval and the delay. Beyond 25 nodes they grow with the logarithm of the node
-//! count, because an update needs that many rounds to reach every node.
+//! count, because an update needs that many rounds to reach every node. Nodes that miss the estimate may still be
+//! right, so `sim` runs on for a long recovery time before it calls them noisy.
 
 use super::words::seconds;
 use crate::history::{History, Phase};
@@ -189,6 +190,12 @@ pub fn recovery_us(settings: &Settings) -> Micros {
 /// The default recovery time at feature levels 1 and 2.
 pub(crate) fn higher_level_recovery_us(settings: &Settings) -> Micros {
     recovery_for(longest_bound_us(settings) + higher_level_us(settings))
+}
+
+/// A recovery time whose deadline is no estimate, and comes after the end of the present recovery time. `None` if the
+/// present deadline is no estimate either.
+pub(crate) fn extended_recovery_us(settings: &Settings) -> Option<Micros> {
+    (settings.recovery_us < LONG_RECOVERY_US).then(|| LONG_RECOVERY_US.max(2 * settings.recovery_us))
 }
 
 /// The recovery time in which nodes get `needed_us` to converge.

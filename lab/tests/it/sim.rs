@@ -506,3 +506,42 @@ fn a_late_clock_does_not_excuse_the_failed_join_of_another_node() {
     assert_eq!(totals.invalid, 2);
     assert_eq!(totals.excused, 0);
 }
+
+/// Runs `sim`, and asserts that the run is valid.
+#[track_caller]
+fn assert_command_is_valid(options: &str) {
+    let command = format!("sim {options}");
+    let (status, out, err) = crate::cli::lab(&command.split_whitespace().collect::<Vec<_>>());
+    assert_eq!(status, Some(0), "{out}{err}");
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn profile_balanced_is_not_noisy_after_partitions() {
+    assert_command_is_valid(
+        "--node-count 25 --rate 5 --latency 100 --time-limit 200 --nemesis partition --seed 0 -- --profile balanced",
+    );
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn leases_on_25_nodes_are_not_noisy_after_faults() {
+    assert_command_is_valid(
+        "-w lease --node-count 25 --rate 100 --time-limit 10 --latency 5 --latency-dist uniform \
+         --nemesis partition,kill,pause --nemesis-interval 3 --one-way --keep-dead --disk --seed 598217176 \
+         -- --fanout 4 --feature-level 2",
+    );
+}
+
+#[test]
+fn nodes_that_never_go_quiet_are_noisy_after_a_long_recovery() {
+    // n1 cannot store all values, so its peer keeps offering them. The checkers of the data are ignored.
+    let command = "sim --node-count 2 --rate 20 --time-limit 2 --writers 1 --ignore final-state,convergence,set-full \
+                   --node-for n1=--max-values=4";
+
+    let (status, out, err) = crate::cli::lab(&command.split_whitespace().collect::<Vec<_>>());
+
+    assert_eq!(status, Some(1), "{out}{err}");
+    assert!(out.contains("the recovery time was extended to 1200 s"), "{out}");
+    assert!(out.contains("still sending more than 600.0 s"), "{out}");
+}
