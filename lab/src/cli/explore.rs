@@ -12,7 +12,8 @@ use super::End;
 use super::interrupt;
 use super::output::print;
 use crate::explore::{
-    self, Clocks, Ended, Found, Kind, Progress, Reach, Replayed, Report, Strategies, Trail, replay, rule_named,
+    self, Clocks, Ended, Found, Kind, LimitCounts, Progress, Reach, Replayed, Report, Strategies, Trail, replay,
+    rule_named,
 };
 
 #[derive(Clone, Debug, Args)]
@@ -287,7 +288,7 @@ fn search(options: &Options) -> Result<End, String> {
     let mut last_printed = Instant::now();
     let interrupts = interrupt::listen()?;
 
-    let report = explore::run_with(&search_options, &mut |progress| {
+    let (report, limits) = explore::run_counting_limits(&search_options, &mut |progress| {
         if !bar.is_hidden() {
             bar.set_message(format_progress(progress, search_options.reach));
             bar.tick();
@@ -299,6 +300,7 @@ fn search(options: &Options) -> Result<End, String> {
     })?;
     bar.finish_and_clear();
 
+    print(&format_limits(&limits))?;
     print(&format_report(&report, search_options.reach))?;
     if let (Some(found), Some(file)) = (&report.found, &options.trail_out) {
         std::fs::write(file, found.trail.to_string()).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -332,6 +334,15 @@ fn format_progress(progress: &Progress, reach: Reach) -> String {
 fn cpu_seconds() -> Option<f64> {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Some(std::time::Duration::try_from(used).ok()?.as_secs_f64())
+}
+
+fn format_limits(limits: &LimitCounts) -> String {
+    let mut text = String::new();
+    for (limit, leaves) in limits {
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "Documented limit: {limit}. Leaves that met it: {leaves}.");
+    }
+    text
 }
 
 fn format_report(report: &Report, reach: Reach) -> String {

@@ -6,6 +6,7 @@ use rumormill_core::data_type::Application;
 use rumormill_core::replicated::Sign;
 use rumormill_core::{Node, Store, Value};
 
+use super::limit::Fate;
 use super::observe;
 
 /// The key that clients write to.
@@ -77,6 +78,7 @@ pub(super) struct Write {
     pub(super) number: u64,
     /// The timestamp of a map write or deletion; 0 for other kinds.
     pub(super) stamp_us: u64,
+    pub(super) fate: Fate,
 }
 
 impl Write {
@@ -190,21 +192,27 @@ impl Contents {
         }
     }
 
+    /// Whether the node's frontier covers a write.
+    pub(super) fn has_applied(&self, write: &Write) -> bool {
+        self.ignored.frontiers.iter().any(|row| write.is_in_row(row.node, row.epoch) && row.seq >= write.seq)
+    }
+
     /// Whether the node stores a write; `writes` lists all writes in order. A counter cell includes all earlier writes
-    /// to that cell. A deletion counts as stored as long as no older value is visible.
+    /// to that cell. A deletion counts as stored as long as no older value is visible, except one that has
+    /// escaped it by a documented limit.
     pub(super) fn holds(&self, write: &Write, writes: &[Write]) -> bool {
         match write.kind {
             Kind::Delete => {
                 let Write { node, epoch, seq, stamp_us, .. } = *write;
-                let is_applied = |row: &Frontier| write.is_in_row(row.node, row.epoch) && row.seq >= seq;
-                if !self.ignored.frontiers.iter().any(is_applied) {
+                if !self.has_applied(write) {
                     return false;
                 }
 
                 let is_this = |other: &Write| other.is_in_row(node, epoch) && other.seq == seq;
                 let mut older =
                     writes.iter().take_while(|other| !is_this(other)).filter(|older| older.stamp_us <= stamp_us);
-                !older.any(|older| older.kind == Kind::Store && self.holds(older, writes))
+                !older
+                    .any(|older| older.kind == Kind::Store && older.fate.escape.is_none() && self.holds(older, writes))
             }
             Kind::Set => self.values.contains(&write.number),
             Kind::Counter => self.cell(write.node, write.epoch).is_some_and(|number| number >= write.number),

@@ -9,6 +9,9 @@
 //! Nodes use a few KB of fixed storage, which makes them cheap to copy. They have the usual rules and options but
 //! smaller capacities. A sample of trails is rerun on the heap and must produce the same output.
 //!
+//! Two documented limits let a write survive its deletion. The search recognizes them by their causes, and goes on
+//! (`limit`).
+//!
 //! # State equivalence
 //!
 //! A node is a function of its inputs and their times, so their hash (`hash`, 128 bits) represents everything that
@@ -26,6 +29,7 @@ mod contents;
 mod disk;
 mod fair;
 mod hash;
+mod limit;
 mod observe;
 mod packet;
 mod recipe;
@@ -45,6 +49,7 @@ use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Config, ConfigError, fixed_storage};
 
 pub use contents::Kind;
+pub(crate) use search::{LimitCounts, run_counting_limits};
 pub use search::{Progress, run, run_with};
 pub use step::{Parcel, Step};
 pub use trail::{Replayed, Trail, replay};
@@ -65,7 +70,8 @@ fixed_storage! {
         values: WRITES_MAX,
         set_text_bytes: 8,
         dense_values: 64,
-        keys: 2,
+        // Clients use one key, but each change that is waiting for the disk reserves a slot.
+        keys: WRITES_MAX,
         text_bytes: 8,
         id_bytes: 4,
         rumors: 8,

@@ -5,6 +5,7 @@
 //! revisits the states of earlier passes, but most of its states are new. Each worker has its own stack, and hands the
 //! older half, which holds most of the work, to an idle worker.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use rumormill_core::storage::Storage as _;
 
 use super::fair::{self, Visit};
+use super::limit::Limit;
 use super::recipe::Recipe;
 use super::snapshot::StepCache;
 use super::step::Step;
@@ -59,6 +61,9 @@ pub struct Progress {
     pub elapsed: Duration,
 }
 
+/// For each documented limit, the number of leaves whose fair run ended with a value that has escaped its deletion.
+pub(crate) type LimitCounts = BTreeMap<Limit, u64>;
+
 /// The path to a state. States share common prefixes.
 struct Path {
     step: Step,
@@ -96,6 +101,7 @@ struct Shared<'o> {
     idle: AtomicUsize,
     stop: AtomicBool,
     progress: Mutex<Progress>,
+    limits: Mutex<LimitCounts>,
     broken: Mutex<Option<(Vec<Step>, Violation)>>,
     other_on_heap: Mutex<Option<Vec<Step>>>,
 }
@@ -113,6 +119,14 @@ pub fn run(options: &Options) -> Result<Report, String> {
 /// # Errors
 /// The options are invalid.
 pub fn run_with(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> Result<Report, String> {
+    run_counting_limits(options, tell).map(|(report, _)| report)
+}
+
+/// Like [`run_with`], and also returns the documented limits that the search has met.
+pub(crate) fn run_counting_limits(
+    options: &Options,
+    tell: &mut dyn FnMut(&Progress) -> bool,
+) -> Result<(Report, LimitCounts), String> {
     options.check()?;
     let recipe = |limits| Recipe::new(options, limits).map_err(|error| format!("the node: {error}"));
     recipe(HEAP_LIMITS)?;
@@ -135,6 +149,7 @@ pub fn run_with(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> R
         idle: AtomicUsize::new(0),
         stop: AtomicBool::new(false),
         progress: Mutex::default(),
+        limits: Mutex::default(),
         broken: Mutex::default(),
         other_on_heap: Mutex::default(),
     };
@@ -147,7 +162,8 @@ pub fn run_with(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> R
     let other_on_heap = lock(&shared.other_on_heap).take().map(|steps| shared.trail(steps));
     let mut progress = *lock(&shared.progress);
     progress.elapsed = started.elapsed();
-    Ok(Report { ended, progress, jobs: shared.jobs, found, other_on_heap })
+    let limits = lock(&shared.limits).clone();
+    Ok((Report { ended, progress, jobs: shared.jobs, found, other_on_heap }, limits))
 }
 
 impl Shared<'_> {
@@ -488,6 +504,9 @@ impl<'s, 'o> Worker<'s, 'o> {
         });
         self.leaf_steps += self.cache.inputs - before;
         self.leaves += 1;
+        if let Some(limit) = world.met_limit() {
+            *lock(&self.shared.limits).entry(limit).or_default() += 1;
+        }
 
         if let Err(violation) = ended {
             self.shared.report(steps_of(path), violation);

@@ -48,6 +48,8 @@ pub(super) struct Snapshot<S: Application> {
     /// The members that the node reports as having its state. Programs wait for that.
     pub(super) agreeing: NodeSet,
     pub(super) tombstones: usize,
+    /// The largest timestamp among the tombstones that are known to be purged.
+    pub(super) watermark_us: u64,
     /// Its next timer deadline, on its own clock.
     pub(super) due_us: Option<u64>,
     /// The incarnation and number of the newest message from each member.
@@ -274,6 +276,7 @@ impl<S: Application> Snapshot<S> {
             is_settled: false,
             agreeing: NodeSet::EMPTY,
             tombstones: 0,
+            watermark_us: 0,
             due_us: None,
             newest: [(0, 0); NODES_MAX],
             other_shown: None,
@@ -360,6 +363,7 @@ impl<S: Application> Snapshot<S> {
             self.is_settled = node.is_settled();
             self.agreeing = observe::agreeing(node);
             self.tombstones = observe::member(node).store().map.tombstones();
+            self.watermark_us = observe::member(node).replica().watermark().stamp_us;
             self.due_us = node.poll_timeout().map(|wakeup| wakeup.at.as_micros());
             if self.sum != previous_sum {
                 self.contents = Rc::new(Contents::of(node));

@@ -124,6 +124,10 @@ fn walk<S: Application>(
     done.broken_at = None;
     let ended = fair::run(&mut world, recipe, cache, |_| fair::Visit::Unjudged);
     transcribe(&mut done.told, "heal, and run fairly", &world, cache);
+    if let Some(limit) = world.met_limit() {
+        // Writing to a `String` cannot fail.
+        let _ = writeln!(done.told, "Documented limit: {limit}.");
+    }
     ended
 }
 

@@ -10,6 +10,7 @@ use rumormill_core::data_type::Application;
 
 use super::contents::{Contents, Kind, Write};
 use super::disk::Disk;
+use super::limit::Fate;
 use super::observe::OwnChanges;
 use super::packet::{NUMBER, Packet};
 use super::recipe::Recipe;
@@ -21,6 +22,9 @@ use super::{NODES_MAX, hash};
 
 mod choices;
 mod judge;
+mod limits;
+
+use limits::Source;
 
 /// A node's first incarnation number, and the gap to the next. The gap leaves space for lower numbers.
 const INCARNATION_STEP: u64 = 10;
@@ -40,19 +44,17 @@ struct Before {
     past: EndedIncarnation,
     sum: Sum,
     contents: Rc<Contents>,
+    watermark_us: u64,
 }
 
 /// A message in flight.
+#[derive(Clone)]
 struct Flight {
     packet: Rc<Packet>,
     /// Its sequence number on its link.
     number: u32,
-}
-
-impl Clone for Flight {
-    fn clone(&self) -> Self {
-        Self { packet: Rc::clone(&self.packet), number: self.number }
-    }
+    /// Whether the process that sent it has since crashed or died.
+    is_from_dead_process: bool,
 }
 
 impl Flight {
@@ -116,7 +118,7 @@ pub(super) struct World<S: Application> {
     cut: NodeSet,
     /// The nodes whose removal a client has requested.
     removed: NodeSet,
-    /// The nodes that were asked to leave, and those of them whose handover may have gone to a node that then crashed.
+    /// The nodes that were asked to leave, and those of them whose handover a crash may have left incomplete.
     leaving: NodeSet,
     orphaned: NodeSet,
     pub(super) left: Left,
@@ -194,7 +196,7 @@ impl<S: Application> World<S> {
 
         let departures = [self.removed, self.leaving, self.orphaned].map(NodeSet::bits);
         let departures = departures.into_iter().fold(0, |all, bits| all << 8 | u128::from(bits));
-        nodes.chain(packets).fold(hash::part(departures, 99), u128::wrapping_add)
+        nodes.chain(packets).chain([self.fates_key()]).fold(hash::part(departures, 99), u128::wrapping_add)
     }
 
     /// Sends a membership request to a node.
@@ -222,13 +224,22 @@ impl<S: Application> World<S> {
         *left = fewer;
         match step {
             Step::Remove(_, who) => self.removed.insert(who),
-            Step::Leave(at) => self.leaving.insert(at),
+            Step::Leave(at) => self.note_leave(at),
             _ => {}
         }
 
         let line = format!("{{\"src\":\"c1\",\"dest\":\"n{at}\",\"body\":{{{body},\"msg_id\":1}}}}");
         self.apply_and_check(usize::from(at), &Input::Line(line.as_bytes()), recipe, cache)?;
         Ok(true)
+    }
+
+    fn note_leave(&mut self, at: u8) {
+        self.leaving.insert(at);
+
+        // A dead process's message may arrive after the handover, and no other node may have its writes.
+        if self.net.iter().any(|flight| flight.packet.to == at && flight.is_from_dead_process) {
+            self.orphaned.insert(at);
+        }
     }
 
     /// Takes a step. Returns false, changing nothing, if the step is impossible in this state.
@@ -239,8 +250,8 @@ impl<S: Application> World<S> {
         match step {
             Step::Deliver(parcel) => {
                 let Some(at) = self.find(parcel) else { return Ok(false) };
-                let packet = self.net.remove(at).packet;
-                self.apply_and_check(usize::from(parcel.to), &Input::Packet(&packet), recipe, cache)?;
+                let flight = self.net.remove(at);
+                self.receive(usize::from(parcel.to), Source::Message(&flight), recipe, cache)?;
             }
             Step::Repeat(parcel) => {
                 let (parcel, listener) = parcel.split();
@@ -251,9 +262,8 @@ impl<S: Application> World<S> {
 
                 let Some(at) = self.find(parcel) else { return Ok(false) };
                 self.left.duplicates -= 1;
-                let packet = Rc::clone(&self.net[at].packet);
-                let input = if listener.is_some() { Input::Overheard(&packet) } else { Input::Packet(&packet) };
-                self.apply_and_check(usize::from(listener.unwrap_or(parcel.to)), &input, recipe, cache)?;
+                let flight = self.net[at].clone();
+                self.receive(usize::from(listener.unwrap_or(parcel.to)), Source::Message(&flight), recipe, cache)?;
             }
             Step::Lose(_) if self.left.losses == 0 => return Ok(false),
             Step::Lose(parcel) => {
@@ -285,7 +295,7 @@ impl<S: Application> World<S> {
                 if !self.writing().any(|other| other == at) {
                     return Ok(false);
                 }
-                self.apply_and_check(usize::from(at), &Input::Durable, recipe, cache)?;
+                self.receive(usize::from(at), Source::OwnDisk, recipe, cache)?;
             }
             Step::Crash(at) | Step::CrashWritten(at) | Step::CrashDisk(at) | Step::CrashBehind(at) => {
                 return self.crash(step, usize::from(at), recipe, cache);
@@ -341,11 +351,20 @@ impl<S: Application> World<S> {
         self.orphaned = self.orphaned.union(self.leaving);
         let before = self.before(at);
         self.close_incarnation(before.past.clone());
+        self.note_process_exit(at);
         self.start_node(at, incarnation, disk.after_crash(), recipe, cache)?;
+        self.note_lost_deletions(at, &before);
         if recipe.configs[at].durable && !loses_disk {
             self.check_kept(at, &before)?;
         }
         Ok(true)
+    }
+
+    /// Marks the messages in flight from a process that has crashed or died.
+    fn note_process_exit(&mut self, at: usize) {
+        for flight in self.net.iter_mut().filter(|flight| usize::from(flight.packet.from) == at) {
+            flight.is_from_dead_process = true;
+        }
     }
 
     /// Drops the changes that never reached the node's disk. Their sequence numbers are reused.
@@ -363,6 +382,7 @@ impl<S: Application> World<S> {
             Step::Kill(at) if self.is_alive(at) && self.left.deaths > 0 => {
                 self.left.deaths -= 1;
                 self.dead.insert(at);
+                self.note_process_exit(usize::from(at));
                 self.orphaned = self.orphaned.union(self.leaving);
                 self.net.retain(|flight| flight.packet.to != at);
             }
@@ -457,6 +477,7 @@ impl<S: Application> World<S> {
             },
             sum: snapshot.sum,
             contents: Rc::clone(&snapshot.contents),
+            watermark_us: snapshot.watermark_us,
         }
     }
 
@@ -483,9 +504,33 @@ impl<S: Application> World<S> {
                 return Err(Violation::DotTwice { node: at, life: epoch, seq });
             }
             let stamp_us = kind.stamp_us(self.snapshots[at].clock_us);
-            Rc::make_mut(&mut self.writes).push(Write { kind, node: at, epoch, seq, number, stamp_us });
+            if kind == Kind::Delete {
+                self.note_deletion(at, stamp_us, &before);
+            }
+            let write = Write { kind, node: at, epoch, seq, number, stamp_us, fate: Fate::default() };
+            Rc::make_mut(&mut self.writes).push(write);
         }
 
+        self.check_step(at, &before, recipe)
+    }
+
+    /// Hands a node a message or the news of a durable batch. A node overhears a message to another one.
+    fn receive(
+        &mut self,
+        at: usize,
+        source: Source<'_>,
+        recipe: &Recipe,
+        cache: &mut StepCache<S>,
+    ) -> Result<(), Violation> {
+        let input = match source {
+            Source::Message(flight) if usize::from(flight.packet.to) == at => Input::Packet(&flight.packet),
+            Source::Message(flight) => Input::Overheard(&flight.packet),
+            Source::OwnDisk => Input::Durable,
+        };
+
+        let before = self.before(at);
+        self.apply(at, &before, &input, cache)?;
+        self.note_arrival(at, source, &before);
         self.check_step(at, &before, recipe)
     }
 
@@ -537,7 +582,7 @@ impl<S: Application> World<S> {
             *number += 1;
             let is_lost = self.dead.union(self.cut).contains(packet.to) || self.cut.contains(at);
             if !is_lost {
-                self.net.push(Flight { packet: Rc::clone(packet), number: *number });
+                self.net.push(Flight { packet: Rc::clone(packet), number: *number, is_from_dead_process: false });
             }
         }
     }

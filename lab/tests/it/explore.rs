@@ -237,6 +237,86 @@ fn deletion_rules_are_needed() {
     }
 }
 
+/// Replays steps on two nodes with a shared clock, which must violate nothing. Returns the transcript.
+#[track_caller]
+fn replay_on_two_nodes(parts: &[&[&str]]) -> String {
+    let options = Options { nodes: 2, ..detours(Strategies::Rumor, 0) };
+    let steps = parts.concat().iter().map(|step| step.parse().unwrap()).collect();
+
+    let replayed = replay(&Trail { options, steps }, false).unwrap();
+    assert_eq!(replayed.skipped, [], "{}", replayed.told);
+    assert_eq!(replayed.violation, None, "{}", replayed.told);
+    replayed.told
+}
+
+/// The steps in which two nodes learn each other's incarnations.
+const GREETING: &[&str] = &["wait", "deliver n1>n0 1", "deliver n0>n1 1"];
+
+#[test]
+fn a_late_write_of_a_dead_process_is_a_documented_limit_only_at_a_restarted_node() {
+    // The write is message 3 of n1, and stays in flight.
+    let deletion = ["write store n1", "crash n1", "write delete n1", "deliver n1>n0 4", "deliver n1>n0 2"];
+
+    let restarted = replay_on_two_nodes(&[GREETING, &deletion, &["crash n0"]]);
+    assert!(restarted.contains("Documented limit: a dead process's late write"), "{restarted}");
+
+    let running = replay_on_two_nodes(&[GREETING, &deletion]);
+    assert!(!running.contains("Documented limit"), "{running}");
+}
+
+#[test]
+fn an_unseen_write_of_a_removed_node_is_a_documented_limit_only_from_an_unknown_incarnation() {
+    let removal = ["write store n0", "kill n0", "write delete n1", "remove n1 n0"];
+
+    let unknown = replay_on_two_nodes(&[&removal]);
+    assert!(unknown.contains("Documented limit: a removed node's write"), "{unknown}");
+
+    let known = replay_on_two_nodes(&[GREETING, &removal]);
+    assert!(!known.contains("Documented limit"), "{known}");
+}
+
+#[test]
+fn a_write_that_waits_for_the_disk_of_a_removed_node_is_a_documented_limit() {
+    // n0 has never heard the second incarnation of n1, which rejoins before its write is durable.
+    let trail = "nodes 2\nstrategy relay\ngreeted true\ndisks true\nsteps\n\
+                 crash n1\nremove n0 n1\npersist n0\nwrite store n1\nwrite delete n0";
+
+    let replayed = replay(&trail.parse().unwrap(), false).unwrap();
+
+    assert_eq!(replayed.violation, None, "{}", replayed.told);
+    assert!(replayed.told.contains("Documented limit: a removed node's write"), "{}", replayed.told);
+}
+
+#[test]
+fn a_dead_process_may_lose_a_write_that_is_in_flight_to_a_leaving_node() {
+    replay_on_two_nodes(&[GREETING, &["write store n1", "crash n1", "leave n0"]]);
+}
+
+#[test]
+fn changes_that_wait_for_the_disk_do_not_fill_the_store_of_a_search() {
+    let trail = "nodes 2\ngreeted true\ndisks true\nsteps\n\
+                 crash n1\nwrite store n1\nleave n1\nwrite delete n0\nwrite store n0";
+    let trail: Trail = trail.parse().unwrap();
+
+    let fixed = replay(&trail, false).unwrap();
+    let heap = replay(&trail, true).unwrap();
+
+    assert_eq!(fixed.violation, None, "{}", fixed.told);
+    assert_eq!(fixed.lines, heap.lines);
+}
+
+#[test]
+fn a_search_counts_a_documented_limit_and_goes_on() {
+    let command =
+        "explore --nodes 2 --writes store,delete --removals 1 --crashes 0 --detours 3 --greeted --clocks shared";
+
+    let (status, out, err) = crate::cli::lab(&command.split(' ').collect::<Vec<_>>());
+
+    assert_eq!(status, Some(0), "{out}{err}");
+    assert!(out.contains("Documented limit: a removed node's write"), "{out}");
+    assert!(out.contains("No violation within 3 detours"), "{out}");
+}
+
 /// Two members, and a node that may join them.
 fn membership(strategies: Strategies, reach: Reach) -> Options {
     let writes = vec![Kind::Set];

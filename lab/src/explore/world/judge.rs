@@ -28,7 +28,7 @@ impl<S: Application> World<S> {
         held.chain(flights.map(carries)).fold(WriteSet::EMPTY, WriteSet::union)
     }
 
-    fn live_nodes(&self) -> impl Iterator<Item = (usize, &Rc<Snapshot<S>>)> + Clone {
+    pub(super) fn live_nodes(&self) -> impl Iterator<Item = (usize, &Rc<Snapshot<S>>)> + Clone {
         self.snapshots.iter().enumerate().filter(|(at, _)| !self.is_dead(*at))
     }
 

@@ -1,0 +1,44 @@
+//! The documented limits that a search recognizes. docs/internals/level-0.md describes them.
+//!
+//! In each, a write escapes a deletion: the members purge the tombstone, because nothing shows that the write can still
+//! arrive. The search marks such a write when it arrives, and from then on lets it survive. All other invariants still
+//! apply, so the nodes must converge on it.
+
+use std::fmt;
+
+use super::sets::NodeSet;
+
+/// The reason why a write may survive its deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Limit {
+    DeadSender,
+    RemovedSender,
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::DeadSender => "a dead process's late write reaches a node that has restarted without the deletion",
+            Self::RemovedSender => "a removed node's write, which the deleting node never saw, arrives after the purge",
+        })
+    }
+}
+
+/// The events in the life of a write by which the limits are recognized.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Fate {
+    /// For a deletion, the nodes that had it and lost it in a crash.
+    pub(super) lost_by: NodeSet,
+    /// For a value, whether it was deleted by a node that had not applied it.
+    pub(super) is_deleted_unseen: bool,
+    /// For a value, the limit by which it has escaped its deletion.
+    pub(super) escape: Option<Limit>,
+}
+
+impl Fate {
+    /// Packs the fate into one integer, which is 0 if nothing has happened.
+    pub(super) fn word(self) -> u64 {
+        let escape = self.escape.map_or(0, |limit| limit as u64 + 1);
+        u64::from(self.lost_by.bits()) << 16 | u64::from(self.is_deleted_unseen) << 8 | escape
+    }
+}
