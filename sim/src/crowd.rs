@@ -266,15 +266,24 @@ mod tests {
     use super::*;
     use crate::{Cluster, Delay, Links};
 
+    /// How the nodes after the first are created.
+    #[derive(Clone, Copy, PartialEq)]
+    enum Creation {
+        Separate,
+        /// They share the tables of the first node.
+        Beside,
+    }
+
     /// Returns the hash and count of all messages in a run with writes, loss, a partition and two restarts.
-    fn messages<S: Application>(strategy: Strategy, nodes: usize, beside: bool) -> (u64, u64) {
+    fn messages<S: Application>(strategy: Strategy, nodes: usize, creation: Creation) -> (u64, u64) {
         let seed = crate::seeds::reseed(11);
         let links = Links { delay: Delay::Uniform { least_us: 0, most_us: 90_000 }, loss: 0.05, ..Links::default() };
         let limits = Limits { nodes, rows: 32, known_peers: 8, values: 64, keys: 16, ..Heap::LIMITS };
         let config = Config { strategy, ..Config::default() };
+
         let mut first: Option<Member<S>> = None;
         let mut make = |seat: crate::Seat<'_>| {
-            let Some(first) = first.as_ref().filter(|_| beside) else {
+            let Some(first) = first.as_ref().filter(|_| creation == Creation::Beside) else {
                 let member = seat.member_with(config, limits);
                 first = Some(member.clone());
                 return member;
@@ -282,13 +291,17 @@ mod tests {
             Member::join_beside(seat.config(config), first, seat.id, seat.now).unwrap()
         };
         let mut cluster = Cluster::new(nodes, links, seed, &mut make);
+
         cluster.partition(&[2]);
         for at in 0..12 {
             let change = [Change::Broadcast(Value::Int(at)), Change::Add(at + 1)][at as usize % 2];
             cluster.with(7 * at as usize % nodes, |node, now| node.update(now, change)).unwrap();
             cluster.run_for_ms(150);
         }
-        [1, 3].into_iter().for_each(|at| cluster.start(at, &mut make));
+        for restarted in [1, 3] {
+            cluster.start(restarted, &mut make);
+        }
+
         cluster.heal();
         cluster.links_mut().loss = 0.0;
         cluster.converge(60_000);
@@ -301,9 +314,13 @@ mod tests {
     fn sends_the_same_messages_as_heap_storage() {
         for strategy in Strategy::ALL {
             for nodes in [5, 150] {
-                let heap = messages::<Heap>(strategy, nodes, false);
-                assert_eq!(messages::<Crowd>(strategy, nodes, false), heap, "{strategy:?}, {nodes} nodes");
-                assert_eq!(messages::<Crowd>(strategy, nodes, true), heap, "{strategy:?}, {nodes} nodes, beside");
+                let heap = messages::<Heap>(strategy, nodes, Creation::Separate);
+                assert_eq!(messages::<Crowd>(strategy, nodes, Creation::Separate), heap, "{strategy:?}, {nodes} nodes");
+                assert_eq!(
+                    messages::<Crowd>(strategy, nodes, Creation::Beside),
+                    heap,
+                    "{strategy:?}, {nodes} nodes, beside"
+                );
             }
         }
     }
@@ -315,13 +332,18 @@ mod tests {
         let mut model: Vec<u32> = (7..107).collect();
         let mut touched = Vec::new();
         for step in 0..60_usize {
-            let (one, other) = (step * 37 % 100, step * 11 % 100);
+            // The factors are coprime to 100, so the steps scatter over the table.
+            let one = step * 37 % 100;
+            let other = step * 11 % 100;
             sparse.swap_items(one, other);
             model.swap(one, other);
             *sparse.item_mut(one) += 1;
             model[one] += 1;
             touched.extend([one, other]);
+
             assert_eq!((0..101).map_while(|at| sparse.item(at)).collect::<Vec<_>>(), model);
+
+            // The touched items are listed in cyclic order, from any position.
             let first = step * 13 % 100;
             let order: Vec<(u32, u32)> = sparse.touched_from(first as u32).collect();
             assert!(order.iter().all(|(at, item)| model[*at as usize] == *item));
@@ -335,11 +357,17 @@ mod tests {
     #[test]
     fn clone_is_copy_on_write() {
         let mut one = Shared::with_limit(3);
-        assert!(one.extend_all(&[1, 2]) && !one.extend_all(&[3, 4]));
+        assert!(one.extend_all(&[1, 2]));
+        assert!(!one.extend_all(&[3, 4]), "four items exceed the limit");
+
         let mut other = one.clone();
         assert!(Rc::ptr_eq(&one.items, &other.items));
+
         other[0] = 9;
-        assert_eq!((&one[..], &other[..]), (&[1, 2][..], &[9, 2][..]));
-        assert_eq!((other.push(3), other.push(4)), (Ok(()), Err(4)));
+        assert_eq!(one[..], [1, 2]);
+        assert_eq!(other[..], [9, 2]);
+
+        assert_eq!(other.push(3), Ok(()));
+        assert_eq!(other.push(4), Err(4));
     }
 }

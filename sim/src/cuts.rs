@@ -151,9 +151,13 @@ fn goes_up(choice: u64, low: usize, high: usize) -> bool {
 mod tests {
     use super::*;
 
+    /// The last argument of [`Cuts::sides`].
+    const ONE_WAY: bool = true;
+    const BOTH_WAYS: bool = false;
+
     #[test]
     fn sides_block_only_links_between_them() {
-        let cuts = Cuts::sides(5, &[1, 4], false);
+        let cuts = Cuts::sides(5, &[1, 4], BOTH_WAYS);
         let cut = [(0, 1), (1, 0), (0, 4), (4, 0), (1, 2), (2, 1), (1, 3), (3, 1), (2, 4), (4, 2), (3, 4), (4, 3)];
         assert_eq!(listed(&cuts, 5), HashSet::from(cut));
         assert_eq!(cuts.count(), 12);
@@ -161,7 +165,7 @@ mod tests {
 
     #[test]
     fn one_way_blocks_only_the_isolated_sides_output() {
-        let cuts = Cuts::sides(4, &[2], true);
+        let cuts = Cuts::sides(4, &[2], ONE_WAY);
         assert_eq!(listed(&cuts, 4), HashSet::from([(2, 0), (2, 1), (2, 3)]));
         assert_eq!(cuts.count(), 3);
     }
@@ -177,7 +181,9 @@ mod tests {
     #[test]
     fn one_way_ring_blocks_one_unbiased_direction() {
         let order: Vec<_> = (0..100).collect();
-        let (both, one) = (Cuts::ring(&order, 25, None), Cuts::ring(&order, 25, Some(7)));
+        let both = Cuts::ring(&order, 25, None);
+        let one = Cuts::ring(&order, 25, Some(7));
+
         let mut up = 0;
         for from in 0..100 {
             for to in 0..100 {
@@ -186,6 +192,7 @@ mod tests {
                 up += usize::from(from < to && one.is_cut(from, to));
             }
         }
+
         assert_eq!(one.count(), listed(&one, 100).len());
         assert_eq!(one.count() * 2, both.count());
         let share = up as f64 / one.count() as f64;
@@ -194,15 +201,20 @@ mod tests {
 
     #[test]
     fn single_links_add_to_a_partition_and_count_once() {
-        let mut cuts = Cuts::sides(4, &[0], false);
+        let mut cuts = Cuts::sides(4, &[0], BOTH_WAYS);
+
+        // Only the first is new: the others are a repetition, a link of the partition, and no link at all.
         for (from, to) in [(1, 2), (1, 2), (0, 3), (2, 2)] {
             cuts.add(from, to);
         }
-        assert_eq!(cuts.count(), 7);
+        assert_eq!(cuts.count(), 2 * 3 + 1);
         assert!(cuts.is_cut(1, 2) && !cuts.is_cut(2, 1) && cuts.is_cut(3, 0) && !cuts.is_cut(2, 2));
+
+        // A link of the partition cannot be removed alone.
         cuts.remove(1, 2);
         cuts.remove(3, 0);
         assert!(!cuts.is_cut(1, 2) && cuts.is_cut(3, 0));
+
         cuts.clear();
         assert!(cuts.is_empty());
         assert!(listed(&cuts, 4).is_empty());
@@ -212,7 +224,7 @@ mod tests {
     fn count_matches_blocked_links_in_every_shape() {
         for nodes in 1..20 {
             let order: Vec<_> = (0..nodes).rev().collect();
-            for one_way in [false, true] {
+            for one_way in [BOTH_WAYS, ONE_WAY] {
                 for small in 0..=nodes {
                     let cuts = Cuts::sides(nodes, &order[..small], one_way);
                     assert_eq!(cuts.count(), listed(&cuts, nodes).len(), "{small} of {nodes}, one way: {one_way}");
@@ -227,7 +239,9 @@ mod tests {
 
     #[test]
     fn unknown_indices_are_never_blocked() {
-        let (sides, ring) = (Cuts::sides(5, &[0], false), Cuts::ring(&[0, 1, 2, 3, 4], 1, None));
+        let sides = Cuts::sides(5, &[0], BOTH_WAYS);
+        let ring = Cuts::ring(&[0, 1, 2, 3, 4], 1, None);
+
         for cuts in [sides, ring, Cuts::default()] {
             assert!(!cuts.is_cut(0, 5) && !cuts.is_cut(5, 0) && !cuts.is_cut(7, 8));
         }

@@ -150,55 +150,75 @@ impl Disk {
 mod tests {
     use super::*;
 
+    const MAX_DELAY_US: u64 = 1_000;
+
     fn batch(number: u64) -> Batch {
         Batch { number, forget_before: 0 }
     }
 
     #[test]
     fn batch_is_durable_only_after_its_delay() {
-        let mut disk = Disk::new(1_000, 1);
-        disk.write(5, batch(1), b"one");
+        let mut disk = Disk::new(MAX_DELAY_US, 1);
+        let written_us = 5;
+
+        disk.write(written_us, batch(1), b"one");
         let due_us = disk.poll_timeout().unwrap();
-        assert!((6..=1_005).contains(&due_us));
-        assert_eq!((disk.poll(due_us - 1), disk.batches().count()), (None, 0));
+        assert!((written_us + 1..=written_us + MAX_DELAY_US).contains(&due_us));
+
+        assert_eq!(disk.poll(due_us - 1), None);
+        assert_eq!(disk.batches().count(), 0);
+
         assert_eq!(disk.poll(due_us), Some((1, Written::Durable)));
         assert_eq!(disk.batches().collect::<Vec<_>>(), [(1, &b"one"[..])]);
-        assert_eq!((disk.poll_timeout(), disk.is_busy()), (None, false));
+        assert_eq!(disk.poll_timeout(), None);
+        assert!(!disk.is_busy());
     }
 
     #[test]
     fn power_cut_loses_at_most_the_batch_in_flight() {
-        let survived = |seed| {
-            let mut disk = Disk::new(1_000, seed);
+        let mut survivals = 0;
+        for seed in 0..1_000 {
+            let mut disk = Disk::new(MAX_DELAY_US, seed);
             disk.write(0, batch(1), b"one");
-            disk.poll(1_000);
-            disk.write(1_000, batch(2), b"two");
+            disk.poll(MAX_DELAY_US);
+            disk.write(MAX_DELAY_US, batch(2), b"two");
+
             disk.cut_power();
-            assert_eq!((disk.is_busy(), disk.batches().next()), (false, Some((1, &b"one"[..]))), "seed {seed}");
-            disk.batches().count() - 1
-        };
-        let survived: usize = (0..1_000).map(survived).sum();
-        assert!((450..550).contains(&survived), "{survived}");
+
+            assert!(!disk.is_busy(), "seed {seed}");
+            assert_eq!(disk.batches().next(), Some((1, &b"one"[..])), "seed {seed}");
+            survivals += disk.batches().count() - 1;
+        }
+
+        // The batch in flight survives about half of the power cuts.
+        assert!((450..550).contains(&survivals), "{survivals}");
     }
 
     #[test]
     fn full_disk_stores_nothing_and_allows_a_retry() {
-        let mut disk = Disk::new(1_000, 1);
+        let mut disk = Disk::new(MAX_DELAY_US, 1);
+
         disk.set_condition(Condition::Full);
         disk.write(0, batch(1), b"one");
         disk.set_condition(Condition::Works);
-        assert_eq!((disk.poll(1_000), disk.batches().count()), (Some((1, Written::NoRoom)), 0));
-        disk.write(1_000, batch(1), b"one");
-        assert_eq!((disk.poll(2_000), disk.batches().count()), (Some((1, Written::Durable)), 1));
+        assert_eq!(disk.poll(MAX_DELAY_US), Some((1, Written::NoRoom)));
+        assert_eq!(disk.batches().count(), 0);
+
+        disk.write(MAX_DELAY_US, batch(1), b"one");
+        assert_eq!(disk.poll(2 * MAX_DELAY_US), Some((1, Written::Durable)));
+        assert_eq!(disk.batches().count(), 1);
     }
 
     #[test]
     fn stalled_disk_resumes_its_batch() {
-        let mut disk = Disk::new(1_000, 1);
+        let mut disk = Disk::new(MAX_DELAY_US, 1);
         disk.write(0, batch(1), b"one");
+
         disk.set_condition(Condition::Stands);
-        assert_eq!((disk.poll_timeout(), disk.poll(5_000)), (None, None));
+        assert_eq!(disk.poll_timeout(), None);
+        assert_eq!(disk.poll(5 * MAX_DELAY_US), None);
+
         disk.set_condition(Condition::Works);
-        assert_eq!(disk.poll(5_000), Some((1, Written::Durable)));
+        assert_eq!(disk.poll(5 * MAX_DELAY_US), Some((1, Written::Durable)));
     }
 }

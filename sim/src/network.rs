@@ -418,6 +418,9 @@ mod tests {
 
     const MS: Micros = 1_000;
 
+    /// The size of a message, where it does not matter.
+    const BYTES: usize = 10;
+
     const CONSTANT: Delay = Delay::Constant(100 * MS);
     const UNIFORM: Delay = Delay::Uniform { least_us: 0, most_us: 200 * MS };
     const EXPONENTIAL: Delay = Delay::Exponential { mean_us: 100 * MS };
@@ -441,8 +444,10 @@ mod tests {
     fn only_compat_queues_clients_behind_messages() {
         for (mode, expected) in [(Delivery::Compat, 100 * MS), (Delivery::Precise, 20 * MS)] {
             let mut network = network(mode, CONSTANT);
-            network.send(0, 1, 0, 10, 7);
+
+            network.send(0, 1, 0, BYTES, 7);
             network.send_from_client(20 * MS, 0, 8);
+
             let arrived = drain(&mut network, 1_000 * MS);
             assert!(arrived.contains(&(expected, 0, 8)), "{mode:?}: {arrived:?}");
             assert!(arrived.contains(&(100 * MS, 0, 7)), "{mode:?}: {arrived:?}");
@@ -452,7 +457,11 @@ mod tests {
     #[test]
     fn simultaneous_messages_arrive_together() {
         let mut network = network(Delivery::Compat, CONSTANT);
-        (0..5).for_each(|payload| network.send(0, 1, 0, 10, payload));
+
+        for payload in 0..5 {
+            network.send(0, 1, 0, BYTES, payload);
+        }
+
         let expected: Vec<_> = (0..5).map(|payload| (100 * MS, 0, payload)).collect();
         assert_eq!(drain(&mut network, 100 * MS), expected);
     }
@@ -460,15 +469,17 @@ mod tests {
     #[test]
     fn compat_checks_partitions_on_dequeue() {
         let mut network = network(Delivery::Compat, CONSTANT);
-        network.send(0, 1, 0, 10, 1);
-        network.send(0, 1, 0, 10, 2);
+        network.send(0, 1, 0, BYTES, 1);
+        network.send(0, 1, 0, BYTES, 2);
+
         // The first message was dequeued before the partition; the second is dequeued after it.
         network.cuts_mut().add(1, 0);
         assert_eq!(drain(&mut network, 150 * MS), [(100 * MS, 0, 1)]);
         assert_eq!(network.counts().cut, 1);
+
         // A message that is queued behind another one and dequeued after the heal arrives.
-        network.send(200 * MS, 2, 0, 10, 3);
-        network.send(250 * MS, 1, 0, 10, 4);
+        network.send(200 * MS, 2, 0, BYTES, 3);
+        network.send(250 * MS, 1, 0, BYTES, 4);
         network.cuts_mut().clear();
         assert_eq!(drain(&mut network, 1_000 * MS), [(300 * MS, 0, 3), (350 * MS, 0, 4)]);
     }
@@ -476,14 +487,18 @@ mod tests {
     #[test]
     fn precise_checks_partitions_on_send_and_arrival() {
         let mut network = network(Delivery::Precise, CONSTANT);
-        network.send(0, 1, 0, 10, 1);
+        network.send(0, 1, 0, BYTES, 1);
+
         network.cuts_mut().add(1, 0);
-        network.send(50 * MS, 1, 0, 10, 2);
-        network.send(50 * MS, 0, 1, 10, 3);
+        network.send(50 * MS, 1, 0, BYTES, 2);
+        network.send(50 * MS, 0, 1, BYTES, 3);
         assert_eq!(drain(&mut network, 120 * MS), []);
+
+        // Message 1 was due during the partition, and message 2 was sent during it.
         network.cuts_mut().clear();
         assert_eq!(drain(&mut network, 1_000 * MS), [(150 * MS, 1, 3)]);
-        assert_eq!((network.counts().cut, network.counts().sent), (2, 3));
+        assert_eq!(network.counts().cut, 2);
+        assert_eq!(network.counts().sent, 3);
     }
 
     #[test]
@@ -492,12 +507,16 @@ mod tests {
             let mut network = network(mode, UNIFORM);
             network.links_mut().loss = 0.3;
             network.links_mut().duplicates = 0.1;
-            (0..10_000).for_each(|payload| network.send(0, 0, 1, 10, payload));
+
+            for payload in 0..10_000 {
+                network.send(0, 0, 1, BYTES, payload);
+            }
+
             let arrived = drain(&mut network, 1_000_000 * MS).len() as f64;
             assert!((arrived - 10_000.0 * 0.7 * 1.1).abs() < 200.0, "{arrived}");
             let counts = *network.counts();
             assert_eq!(counts.sent + counts.duplicated - counts.lost, counts.delivered);
-            assert_eq!(counts.bytes, 100_000);
+            assert_eq!(counts.bytes, 10_000 * BYTES as u64);
         }
     }
 
@@ -506,15 +525,19 @@ mod tests {
         for mode in [Delivery::Compat, Delivery::Precise] {
             let links = Links { delivery: mode, bytes_per_second: Some(1_000.0), ..Links::default() };
             let mut network = Network::new(3, links, 0);
+
             network.send(0, 1, 0, 200, 1);
             network.send(0, 1, 0, 300, 2);
             network.send(0, 0, 1, 100, 3);
             network.send(0, 0, 2, 50, 4);
             network.send_from_client(0, 2, 5);
+
+            // A byte takes 1 ms and the link 100 ms. Only message 2 has to wait, for message 1.
             let mut arrived = drain(&mut network, 1_000 * MS);
             arrived.sort_unstable();
             let expected = [(300 * MS, 0, 1), (600 * MS, 0, 2), (200 * MS, 1, 3), (150 * MS, 2, 4)];
             assert!(expected.iter().all(|arrival| arrived.contains(arrival)), "{mode:?}: {arrived:?}");
+
             let bytes = |of: fn(&Traffic) -> u64| network.traffic().iter().map(of).collect::<Vec<_>>();
             assert_eq!(bytes(|node| node.sent_bytes), [150, 500, 0]);
             assert_eq!(bytes(|node| node.addressed_bytes), [500, 100, 50]);
@@ -530,6 +553,7 @@ mod tests {
                     delivered_bytes: 500,
                 }
             );
+
             // The link is free again.
             network.send(2_000 * MS, 1, 0, 100, 6);
             assert!(drain(&mut network, 3_000 * MS).contains(&(2_200 * MS, 0, 6)));
@@ -540,11 +564,17 @@ mod tests {
     fn delays_match_their_distribution() {
         for (dist, max) in [(UNIFORM, 200 * MS), (EXPONENTIAL, 2_000 * MS)] {
             let mut network = network(Delivery::Precise, dist);
-            (0..20_000).for_each(|payload| network.send(0, 0, 1, 10, payload));
+
+            for payload in 0..20_000 {
+                network.send(0, 0, 1, BYTES, payload);
+            }
+
             let arrived = drain(&mut network, max);
             let mean = arrived.iter().map(|(at, ..)| *at as f64).sum::<f64>() / arrived.len() as f64;
             assert_eq!(arrived.len(), 20_000);
             assert!((mean - 100_000.0).abs() < 3_000.0, "{dist:?}: {mean}");
+
+            // The share of the delays below half of the mean. For the exponential distribution it is 1 - e^-0.5.
             let below_half = arrived.iter().filter(|(at, ..)| *at < 50 * MS).count() as f64 / 20_000.0;
             let expected = if dist == UNIFORM { 0.25 } else { 0.393 };
             assert!((below_half - expected).abs() < 0.02, "{dist:?}: {below_half}");

@@ -57,14 +57,25 @@ mod tests {
     #[test]
     fn clock_jumps_stops_drifts_and_resets() {
         let mut clock = WallClock::new(-5);
+
         clock.jump(105);
-        assert_eq!((clock.ahead_us(0), clock.ahead_us(9_000), clock.drifts()), (100, 100, false));
+        assert_eq!(clock.ahead_us(0), 100);
+        assert_eq!(clock.ahead_us(9_000), 100);
+        assert!(!clock.drifts());
+
+        // A stopped clock falls behind by the time that passes.
         clock.run_at(1_000, 0.0);
-        assert_eq!((clock.ahead_us(1_000), clock.ahead_us(4_000), clock.drifts()), (100, -2_900, true));
+        assert_eq!(clock.ahead_us(1_000), 100);
+        assert_eq!(clock.ahead_us(4_000), 100 - 3_000);
+        assert!(clock.drifts());
+
+        // At twice the speed, it makes up for that in the same time.
         clock.run_at(4_000, 2.0);
         clock.jump(-100);
         assert_eq!(clock.ahead_us(7_000), 0);
+
         clock.put_right();
-        assert_eq!((clock.ahead_us(9_000), clock.drifts()), (-5, false));
+        assert_eq!(clock.ahead_us(9_000), -5);
+        assert!(!clock.drifts());
     }
 }

@@ -30,9 +30,11 @@ fn foreign_vector_does_not_cover_a_custom_type() {
         if has_register {
             ask(&mut two, 0, r#""type": "max_write", "value": 5"#);
         }
+
         let body = r#"{"type": "replicate", "p_counters": {"n1": 7}, "n_counters": {}}"#;
         let line = format!(r#"{{"src": "n1", "dest": "n0", "body": {body}}}"#);
         two.deliver(0, line.as_bytes()).expect("a message from another implementation should be accepted");
+
         assert_eq!(two.node(0).is_settled(), is_settled, "with a register: {has_register}");
     }
 }
@@ -44,8 +46,8 @@ fn alone() -> Cluster<Node> {
 
 fn body(cluster: &mut Cluster<Node>, fields: &str) -> String {
     let reply = ask(cluster, 0, fields);
-    let from = reply.find(r#""body": "#).expect("the reply should have a body") + 8;
-    reply[from..].trim_end().trim_end_matches('}').to_owned()
+    let (_, body) = reply.split_once(r#""body": "#).expect("the reply should have a body");
+    body.trim_end().trim_end_matches('}').to_owned()
 }
 
 #[test]
@@ -82,6 +84,7 @@ fn custom_change_emits_an_event_with_its_entry() {
     one.with(0, |node, now| {
         node.update(now, MaxRegister::write(5)).unwrap().expect("the write should be assigned a dot");
         assert_eq!(node.update(now, MaxRegister::write(4)), Ok(None), "writing 4 after 5 should be a no-op");
+
         let changed = std::iter::from_fn(|| match node.poll_event()? {
             Event::Changed { by: "n0", change: Applied::Other(entry) } => Some(format!("{:?}", entry.args())),
             other => Some(format!("{other:?}")),
