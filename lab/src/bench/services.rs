@@ -282,6 +282,12 @@ mod tests {
         services.handle(service, node, body).unwrap()
     }
 
+    // Maelstrom's error codes.
+    const NOT_SUPPORTED: u64 = 10;
+    const MALFORMED_REQUEST: u64 = 12;
+    const KEY_DOES_NOT_EXIST: u64 = 20;
+    const PRECONDITION_FAILED: u64 = 22;
+
     const READ: &str = r#"{"type":"read","key":"k","msg_id":1,"in_reply_to":null}"#;
 
     fn write(value: u64) -> String {
@@ -291,7 +297,7 @@ mod tests {
     #[test]
     fn lin_kv_always_returns_the_newest_value() {
         let mut services = Services::new(1);
-        assert_eq!(ask(&mut services, Service::LinKv, 0, READ)["code"], 20);
+        assert_eq!(ask(&mut services, Service::LinKv, 0, READ)["code"], KEY_DOES_NOT_EXIST);
         for value in 0..100 {
             assert_eq!(ask(&mut services, Service::LinKv, 0, &write(value))["type"], "write_ok");
             assert_eq!(
@@ -305,32 +311,46 @@ mod tests {
     fn cas_needs_the_current_value_or_the_create_flag() {
         for service in [Service::SeqKv, Service::LinKv, Service::LwwKv] {
             let mut services = Services::new(1);
-            let cas = |from: u64, to: u64, creates: bool| {
+            let request = |from: u64, to: u64, creates: bool| {
                 format!(r#"{{"type":"cas","key":[1],"from":{from},"to":{to},"create_if_not_exists":{creates}}}"#)
             };
-            assert_eq!(ask(&mut services, service, 0, &cas(1, 2, false))["code"], 20, "{service:?}");
-            let created = ask(&mut services, service, 0, &cas(1, 2, true));
+            let cas = |from, to| request(from, to, false);
+            let cas_or_create = |from, to| request(from, to, true);
+
+            assert_eq!(ask(&mut services, service, 0, &cas(1, 2))["code"], KEY_DOES_NOT_EXIST, "{service:?}");
+
+            let created = ask(&mut services, service, 0, &cas_or_create(1, 2));
             if service == Service::LwwKv {
-                assert_eq!(created["code"], 20);
+                assert_eq!(created["code"], KEY_DOES_NOT_EXIST);
                 continue;
             }
             assert_eq!(created["type"], "cas_ok");
-            assert_eq!(ask(&mut services, service, 1, &cas(1, 3, true))["code"], 22, "{service:?}");
-            assert_eq!(ask(&mut services, service, 1, &cas(2, 3, false))["type"], "cas_ok", "{service:?}");
+
+            assert_eq!(
+                ask(&mut services, service, 1, &cas_or_create(1, 3))["code"],
+                PRECONDITION_FAILED,
+                "{service:?}"
+            );
+            assert_eq!(ask(&mut services, service, 1, &cas(2, 3))["type"], "cas_ok", "{service:?}");
         }
     }
 
     #[test]
     fn seq_kv_reads_are_stale_but_monotonic() {
         let mut services = Services::new(7);
-        let (mut newest, mut behind) = (0, 0);
+        let mut newest = 0;
+        let mut behind = 0;
+
         for value in 1..=2_000 {
             ask(&mut services, Service::SeqKv, 0, &write(value));
             assert_eq!(ask(&mut services, Service::SeqKv, 0, READ)["value"], value, "a writer should see its write");
+
             let seen = ask(&mut services, Service::SeqKv, 1, READ)["value"].as_u64().unwrap_or(0);
             assert!(seen >= newest && seen + SEQUENTIAL_STATES > value, "{seen} after {newest}, at {value}");
-            (newest, behind) = (seen, behind + u64::from(seen < value));
+            newest = seen;
+            behind += u64::from(seen < value);
         }
+
         assert!(behind > 500, "the reader should often be stale, but was only {behind} times");
         assert!(services.sequential.keys.values().all(|values| values.len() <= SEQUENTIAL_STATES as usize + 1));
     }
@@ -347,8 +367,14 @@ mod tests {
             last = seen;
         }
         assert!(back > 50, "reads should often go backwards, but did only {back} times");
-        (0..200).for_each(|_| drop(ask(&mut services, Service::LwwKv, 0, READ)));
-        (0..50).for_each(|_| assert_eq!(ask(&mut services, Service::LwwKv, 1, READ)["value"], 1_000));
+
+        // The replicas merge only while they handle requests.
+        for _ in 0..200 {
+            ask(&mut services, Service::LwwKv, 0, READ);
+        }
+        for _ in 0..50 {
+            assert_eq!(ask(&mut services, Service::LwwKv, 1, READ)["value"], 1_000);
+        }
     }
 
     #[test]
@@ -358,11 +384,12 @@ mod tests {
             let reply = ask(&mut services, Service::LinTso, 3, r#"{"type":"ts","msg_id":4}"#);
             assert_eq!(reply, json!({"type": "ts_ok", "ts": ts, "in_reply_to": 4}));
         }
+
         for (service, body, code) in [
-            (Service::LinTso, READ, 10),
-            (Service::SeqKv, r#"{"type":"ts"}"#, 10),
-            (Service::SeqKv, r#"{"type":"cas","key":"absent"}"#, 20),
-            (Service::LinKv, "[]", 12),
+            (Service::LinTso, READ, NOT_SUPPORTED),
+            (Service::SeqKv, r#"{"type":"ts"}"#, NOT_SUPPORTED),
+            (Service::SeqKv, r#"{"type":"cas","key":"absent"}"#, KEY_DOES_NOT_EXIST),
+            (Service::LinKv, "[]", MALFORMED_REQUEST),
         ] {
             assert_eq!(ask(&mut services, service, 0, body)["code"], code, "{body}");
         }
@@ -377,11 +404,15 @@ mod tests {
             (r#"{"type":"write","key":"x","value":NEW}"#, true),
         ] {
             let mut services = Services::new(7);
-            let is_fresh = (1..100).all(|value| {
+
+            let mut is_fresh = true;
+            for value in 1..100 {
                 ask(&mut services, Service::SeqKv, 0, &write(value));
                 ask(&mut services, Service::SeqKv, 1, &request.replace("NEW", &value.to_string()));
-                ask(&mut services, Service::SeqKv, 1, READ)["value"] == value
-            });
+                let reply = ask(&mut services, Service::SeqKv, 1, READ);
+                is_fresh &= reply["value"] == value;
+            }
+
             assert_eq!(is_fresh, is_change, "{request}");
         }
     }
@@ -389,9 +420,14 @@ mod tests {
     #[test]
     fn the_first_final_reads_of_seq_kv_are_stale() {
         let mut services = Services::new(7);
-        (0..20).for_each(|value| drop(ask(&mut services, Service::SeqKv, 0, &write(value))));
+        for value in 0..20 {
+            ask(&mut services, Service::SeqKv, 0, &write(value));
+        }
+
         services.begin_final_reads(2);
-        let first_hit = (0..99).position(|_| ask(&mut services, Service::SeqKv, 1, READ)["type"] == "read_ok");
+        let replies: Vec<Value> = (0..99).map(|_| ask(&mut services, Service::SeqKv, 1, READ)).collect();
+
+        let first_hit = replies.iter().position(|reply| reply["type"] == "read_ok");
         assert!(first_hit >= Some(STALE_FINAL_REQUESTS.into()), "{first_hit:?}");
     }
 

@@ -72,14 +72,17 @@ mod tests {
                 let mut reached = vec![false; nodes];
                 let mut stack = vec![0];
                 while let Some(node) = stack.pop() {
-                    if std::mem::replace(&mut reached[node], true) {
+                    if reached[node] {
                         continue;
                     }
+                    reached[node] = true;
+
                     for other in neighbours(*topology, nodes, node) {
                         assert!(neighbours(*topology, nodes, other).contains(&node), "{topology:?} {nodes}");
                         stack.push(other);
                     }
                 }
+
                 assert!(reached.iter().all(|reached| *reached), "{topology:?} of {nodes}");
             }
         }

@@ -110,11 +110,22 @@ mod tests {
     fn hash_is_new_once_per_larger_budget() {
         let visited = Visited::new();
         let hashes: Vec<u128> = (0..200_000).map(|at| hash::word(0, at)).collect();
-        assert!(hashes.iter().all(|hash| visited.offer(*hash, 3)));
-        assert!(hashes.iter().all(|hash| visited.contains(*hash) && !visited.offer(*hash, 3)));
-        assert!(hashes.iter().all(|hash| !visited.offer(*hash, 2) && visited.offer(*hash, 4)));
+
+        for &hash in &hashes {
+            assert!(visited.offer(hash, 3));
+        }
+        for &hash in &hashes {
+            assert!(visited.contains(hash));
+            assert!(!visited.offer(hash, 3));
+        }
+        for &hash in &hashes {
+            assert!(!visited.offer(hash, 2));
+            assert!(visited.offer(hash, 4));
+        }
+
         assert_eq!(visited.len(), hashes.len());
-        assert!(visited.bytes() >= 16 * hashes.len() && visited.bytes() <= 64 * hashes.len());
+        // An entry takes 16 bytes, and the tables are at least a quarter full.
+        assert!((16 * hashes.len()..=64 * hashes.len()).contains(&visited.bytes()));
         assert!(!visited.contains(hash::word(1, 1)));
     }
 }

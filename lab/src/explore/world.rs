@@ -598,15 +598,19 @@ mod tests {
     /// The key of the state after two nodes have written and gossiped, in this order.
     fn key_after(order: [u8; 2], reach: Reach) -> u128 {
         let options = Options { reach, ..Options::default() };
-        let (recipe, mut cache) = (Recipe::new(&options, Few::LIMITS).unwrap(), StepCache::default());
+        let recipe = Recipe::new(&options, Few::LIMITS).unwrap();
+        let mut cache = StepCache::default();
         let mut world = World::<Few>::start(&recipe, Left::UNLIMITED, &mut cache).unwrap();
+
         for at in order {
             for step in [Step::Write(Kind::Set, at), Step::Fire(at)] {
                 assert!(world.take(step, &recipe, &mut cache).unwrap());
             }
         }
+
         let from = |flight: &Flight| flight.packet.from;
-        assert!(world.net.first().map(from) == Some(order[0]) && world.net.last().map(from) == Some(order[1]));
+        assert_eq!(world.net.first().map(from), Some(order[0]));
+        assert_eq!(world.net.last().map(from), Some(order[1]));
         world.key()
     }
 

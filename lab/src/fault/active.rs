@@ -400,6 +400,7 @@ mod tests {
         for what in &faults {
             assert_eq!(active.apply(what), Ok(()));
         }
+
         let back = [Fault::Heal, Fault::Loss(0.0), Fault::Resume(2), Fault::Restart(1), Fault::Restart(3)];
         assert_eq!(active.take_back(), back);
         assert_eq!(active.take_back(), []);
@@ -421,6 +422,7 @@ mod tests {
         for what in [Planned::Kill(0), Planned::Pause(1)] {
             assert_eq!(active.apply(&what), Ok(()));
         }
+
         let invalid = [
             (Planned::Kill(0), "n0 is dead"),
             (Planned::Pause(0), "n0 is dead"),
@@ -442,6 +444,7 @@ mod tests {
             let actual = active.apply(&what).expect_err("the fault should be rejected");
             assert!(actual.contains(why), "{what:?}: {actual}");
         }
+
         assert_eq!(active.take_back(), [Fault::Resume(1), Fault::Restart(0)]);
     }
 

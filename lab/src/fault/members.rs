@@ -156,6 +156,7 @@ mod tests {
             let mut plan = FaultPlan { kinds, interval_us: SECOND, ..FaultPlan::default() };
             plan.newcomers = newcomers(&plan, nodes);
             assert!(nodes + plan.newcomers <= Heap::LIMITS.nodes);
+
             let mut nemesis = Nemesis::new(&plan, nodes, seed, 0);
             let mut members: Vec<usize> = (0..nodes).collect();
             let mut last = nodes - 1;
@@ -173,6 +174,7 @@ mod tests {
                 }
                 assert!(members.len() > nodes / 2 && members.len() >= 2, "{members:?}, seed {seed}");
             }
+
             assert!(last >= nodes, "a new node should have joined, seed {seed}");
         }
     }
@@ -182,7 +184,8 @@ mod tests {
         for nodes in [2, 5, 25] {
             let events = rolling(nodes, 60 * SECOND);
             assert_eq!(check(&events, nodes), Ok(()));
-            assert!(events.iter().all(|event| event.at_us <= 54 * SECOND));
+            assert!(events.iter().all(|event| event.at_us <= 54 * SECOND), "the last tenth of the run is calm");
+
             let plan = FaultPlan { schedule: events, ..FaultPlan::default() };
             assert_eq!(newcomers(&plan, nodes), nodes);
         }

@@ -185,7 +185,8 @@ mod tests {
     #[test]
     fn empty_plan_injects_nothing() {
         let mut nemesis = Nemesis::new(&FaultPlan::default(), 5, 1, START);
-        assert_eq!((nemesis.poll_timeout(), nemesis.poll(Micros::MAX)), (None, None));
+        assert_eq!(nemesis.poll_timeout(), None);
+        assert_eq!(nemesis.poll(Micros::MAX), None);
         assert_eq!(nemesis.take_back(), []);
     }
 
@@ -194,6 +195,7 @@ mod tests {
         for seed in 0..50 {
             let plan = plan(&ALL_KINDS);
             let at_once = faults(&plan, 7, seed, 200 * SECOND);
+
             let mut nemesis = Nemesis::new(&plan, 7, seed, START);
             let mut asked_each_ms = Vec::new();
             for now_us in (0..START + 200 * SECOND).step_by(1_000) {
@@ -201,6 +203,7 @@ mod tests {
                     asked_each_ms.push(fault);
                 }
             }
+
             let at_once: Vec<_> = at_once.into_iter().map(|(_, fault)| fault).collect();
             assert!(at_once.len() > 20, "seed {seed}");
             assert_eq!(at_once, asked_each_ms, "seed {seed}");
@@ -258,8 +261,10 @@ mod tests {
                     all += 1;
                 }
             }
-            let (min, max) = (all * 9 / 100, all * 11 / 100);
-            assert!(tenths.iter().all(|part| (min..max).contains(part)), "{kind:?}: {tenths:?} of {all}");
+
+            // The interval is 10 s, so each 2 s of the 20 s should get a tenth of the gaps.
+            let about_a_tenth = all * 9 / 100..all * 11 / 100;
+            assert!(tenths.iter().all(|part| about_a_tenth.contains(part)), "{kind:?}: {tenths:?} of {all}");
         }
     }
 
@@ -274,6 +279,7 @@ mod tests {
 
     #[test]
     fn partition_kinds_are_uniform_unless_one_is_chosen() {
+        // Counts the kinds `One`, `Majority`, `MinorityThird` and `MajoritiesRing`, in this order.
         let counts = |partition_kind| {
             let plan = FaultPlan { partition_kind, ..plan(&[FaultKind::Partition]) };
             let faults = (0..200).flat_map(move |seed| faults(&plan, 7, seed, 500 * SECOND));
@@ -284,10 +290,13 @@ mod tests {
                     Planned::Isolate(apart) => [1, 3, 2].iter().position(|size| *size == apart.len()),
                     other => matches!(other, Planned::Ring(..)).then_some(3),
                 };
-                kind.into_iter().for_each(|kind| counts[kind] += 1);
+                if let Some(kind) = kind {
+                    counts[kind] += 1;
+                }
             }
             counts
         };
+
         let random = counts(None);
         let all: i32 = random.iter().sum();
         assert!(random.iter().all(|&count| (all / 5..all * 3 / 10).contains(&count)), "{random:?}");
@@ -299,22 +308,24 @@ mod tests {
         for (victim, nodes) in [(None, 1), (None, 2), (None, 5), (Some(1), 3)] {
             let plan = FaultPlan { victim, interval_us: SECOND, ..plan(&[FaultKind::Kill, FaultKind::Pause]) };
             for seed in 0..100 {
-                let (mut killed, mut paused) = (None, None);
                 let faults = faults(&plan, nodes, seed, 100 * SECOND);
                 assert!(faults.len() > 50, "seed {seed}: {}", faults.len());
+
+                let mut killed = None;
+                let mut paused = None;
                 for (_, fault) in faults {
                     let context = format!("{fault:?}, victim {victim:?} of {nodes} nodes, seed {seed}");
-                    let before = (killed, paused);
+                    if let Fault::Kill(node) | Fault::Pause(node) = fault {
+                        assert!(killed != Some(node) && paused != Some(node), "{context}");
+                        assert_eq!(victim.unwrap_or(node), node, "{context}");
+                    }
+
                     match fault {
                         Fault::Kill(node) => killed = Some(node),
                         Fault::Pause(node) => paused = Some(node),
                         Fault::Restart(node) => assert_eq!(killed.take(), Some(node), "{context}"),
                         Fault::Resume(node) => assert_eq!(paused.take(), Some(node), "{context}"),
                         _ => panic!("{context}"),
-                    }
-                    if let Fault::Kill(node) | Fault::Pause(node) = fault {
-                        assert!(before.0 != Some(node) && before.1 != Some(node), "{context}");
-                        assert_eq!(victim.unwrap_or(node), node, "{context}");
                     }
                 }
             }
@@ -350,8 +361,13 @@ mod tests {
         let rates = FaultPlan { loss_rate: 0.3, duplicate_rate: 0.0, ..FaultPlan::default() };
         let plan = FaultPlan { kinds: vec![FaultKind::Loss, FaultKind::Duplicate], ..rates };
         let mut nemesis = Nemesis::new(&plan, 5, 1, START);
-        assert_eq!((nemesis.poll_timeout(), nemesis.poll(START - 1)), (Some(START), None));
-        assert_eq!((nemesis.poll(START), nemesis.poll(Micros::MAX)), (Some(Fault::Loss(0.3)), None));
+        assert_eq!(nemesis.poll_timeout(), Some(START));
+        assert_eq!(nemesis.poll(START - 1), None);
+
+        // A rate of 0 is no fault.
+        assert_eq!(nemesis.poll(START), Some(Fault::Loss(0.3)));
+        assert_eq!(nemesis.poll(Micros::MAX), None);
+
         assert_eq!(nemesis.take_back(), [Fault::Loss(0.0)]);
     }
 
@@ -363,12 +379,15 @@ mod tests {
             while let Some(fault) = nemesis.poll(START + 60 * SECOND) {
                 model.note(&fault);
             }
+
             for fault in nemesis.take_back() {
                 assert_ne!(model, Model::default(), "{fault:?} should end an active fault, seed {seed}");
                 model.note(&fault);
             }
+
             assert_eq!(model, Model::default(), "seed {seed}");
-            assert_eq!((nemesis.poll_timeout(), nemesis.poll(Micros::MAX)), (None, None), "seed {seed}");
+            assert_eq!(nemesis.poll_timeout(), None, "seed {seed}");
+            assert_eq!(nemesis.poll(Micros::MAX), None, "seed {seed}");
             assert_eq!(nemesis.take_back(), [], "seed {seed}");
         }
     }
@@ -377,8 +396,12 @@ mod tests {
     fn take_back_cancels_the_remaining_schedule() {
         let schedule = vec![Scheduled { at_us: SECOND, what: Planned::Kill(0) }];
         let mut nemesis = Nemesis::new(&FaultPlan { schedule, ..FaultPlan::default() }, 5, 1, START);
-        assert_eq!((nemesis.poll_timeout(), nemesis.take_back()), (Some(START + SECOND), vec![]));
-        assert_eq!((nemesis.poll_timeout(), nemesis.poll(Micros::MAX)), (None, None));
+        assert_eq!(nemesis.poll_timeout(), Some(START + SECOND));
+
+        assert_eq!(nemesis.take_back(), []);
+
+        assert_eq!(nemesis.poll_timeout(), None);
+        assert_eq!(nemesis.poll(Micros::MAX), None);
     }
 
     #[test]
@@ -400,10 +423,13 @@ mod tests {
             event(SECOND / 2, Planned::Heal),
         ];
         let plan = FaultPlan { schedule, victim: Some(4), ..plan(&ALL_KINDS) };
+
         let actual: Vec<_> = faults(&plan, 5, 1, 100 * SECOND)
             .into_iter()
             .map(|(at_us, fault)| ((at_us - START) / SECOND, fault.label()))
             .collect();
+
+        // The events are sorted by time, and the second kill of n2 is skipped.
         let expected = [
             (0, "partition: n4 isolated from the rest"),
             (0, "all links work"),
@@ -423,6 +449,8 @@ mod tests {
     #[test]
     fn zero_interval_terminates() {
         let plan = FaultPlan { interval_us: 0, ..plan(&[FaultKind::Partition]) };
+
+        // Gaps last at least 1 µs, so there is one fault in each microsecond from 0 to 100.
         assert_eq!(faults(&plan, 5, 1, 100).len(), 101);
     }
 

@@ -109,11 +109,16 @@ mod tests {
 
     use super::*;
 
+    /// Whether a partition blocks only one direction of its links.
+    const ONE_WAY: bool = true;
+    const BOTH_WAYS: bool = false;
+
     #[test]
     fn ring_gives_each_node_a_distinct_majority() {
         for nodes in 3..=60 {
             for seed in 0..20 {
-                let (cuts, _) = made(PartitionKind::MajoritiesRing, nodes, None, false, seed);
+                let (cuts, _) = draw_partition(PartitionKind::MajoritiesRing, nodes, None, BOTH_WAYS, seed);
+
                 let majority = nodes / 2 + 1;
                 let seen: BTreeSet<_> = (0..nodes).map(|node| heard_by(&cuts, nodes, node)).collect();
                 assert_eq!(seen.len(), nodes, "each node should hear a different set; {nodes} nodes, seed {seed}");
@@ -121,6 +126,7 @@ mod tests {
                     let max = if nodes == 3 { 3 } else { majority + 1 };
                     assert!((majority..=max).contains(&seen.len()), "{seen:?} of {nodes} nodes, seed {seed}");
                 }
+
                 assert!(cuts.count() > 0);
                 for (from, to) in pairs(nodes) {
                     let symmetric = cuts.is_cut(from, to) == cuts.is_cut(to, from);
@@ -133,7 +139,7 @@ mod tests {
     #[test]
     fn ring_of_four_or_five_gives_exact_majorities() {
         for nodes in [4, 5] {
-            let (cuts, _) = made(PartitionKind::MajoritiesRing, nodes, None, false, 1);
+            let (cuts, _) = draw_partition(PartitionKind::MajoritiesRing, nodes, None, BOTH_WAYS, 1);
             for node in 0..nodes {
                 assert_eq!(heard_by(&cuts, nodes, node).len(), 3, "{node} of {nodes}");
             }
@@ -144,8 +150,8 @@ mod tests {
     fn one_way_ring_blocks_one_direction() {
         for nodes in 3..=60 {
             for seed in 0..20 {
-                let (one, _) = made(PartitionKind::MajoritiesRing, nodes, None, true, seed);
-                let (both, _) = made(PartitionKind::MajoritiesRing, nodes, None, false, seed);
+                let (one, _) = draw_partition(PartitionKind::MajoritiesRing, nodes, None, ONE_WAY, seed);
+                let (both, _) = draw_partition(PartitionKind::MajoritiesRing, nodes, None, BOTH_WAYS, seed);
                 assert_eq!(one.count() * 2, both.count(), "{nodes} nodes, seed {seed}");
                 for (from, to) in pairs(nodes) {
                     let both_directions = one.is_cut(from, to) && one.is_cut(to, from);
@@ -157,16 +163,18 @@ mod tests {
 
     #[test]
     fn smaller_side_has_the_right_size_and_is_isolated() {
+        let cluster_sizes = [2, 3, 4, 5, 6, 25];
+        // The size of the smaller side in each of these clusters.
         let kinds = [
             (PartitionKind::One, [1, 1, 1, 1, 1, 1]),
             (PartitionKind::Majority, [1, 1, 2, 2, 3, 12]),
             (PartitionKind::MinorityThird, [1, 1, 1, 1, 2, 8]),
         ];
         for (kind, sizes) in kinds {
-            for (nodes, size) in [2, 3, 4, 5, 6, 25].into_iter().zip(sizes) {
-                for one_way in [false, true] {
+            for (nodes, size) in cluster_sizes.into_iter().zip(sizes) {
+                for one_way in [BOTH_WAYS, ONE_WAY] {
                     for seed in 0..20 {
-                        let (cuts, label) = made(kind, nodes, None, one_way, seed);
+                        let (cuts, label) = draw_partition(kind, nodes, None, one_way, seed);
                         let context = format!("{label}; {nodes} nodes, one way: {one_way}, seed {seed}");
                         let directions = if one_way { 1 } else { 2 };
                         assert_eq!(cuts.count(), size * (nodes - size) * directions, "{context}");
@@ -182,7 +190,7 @@ mod tests {
     fn victim_is_on_the_smaller_side() {
         for kind in [PartitionKind::One, PartitionKind::Majority, PartitionKind::MinorityThird] {
             for seed in 0..50 {
-                let (cuts, label) = made(kind, 7, Some(4), true, seed);
+                let (cuts, label) = draw_partition(kind, 7, Some(4), ONE_WAY, seed);
                 assert!((0..7).any(|to| cuts.is_cut(4, to)), "{label}, seed {seed}");
                 assert!((0..7).all(|from| !cuts.is_cut(from, 4)), "{label}, seed {seed}");
             }
@@ -193,42 +201,52 @@ mod tests {
     fn random_victims_are_uniform() {
         let mut cut_off = [0; 5];
         for seed in 0..1_000 {
-            let (cuts, _) = made(PartitionKind::One, 5, None, true, seed);
+            let (cuts, _) = draw_partition(PartitionKind::One, 5, None, ONE_WAY, seed);
             let node = (0..5).position(|from| (0..5).any(|to| cuts.is_cut(from, to)));
             cut_off[node.expect("one node should be isolated")] += 1;
         }
+
+        // Each node is expected 200 times.
         assert!(cut_off.iter().all(|times| (140..260).contains(times)), "{cut_off:?} of 1000 seeds");
     }
 
     #[test]
     fn every_kind_separates_two_nodes() {
         for kind in PartitionKind::ALL {
-            let (cuts, label) = made(kind, 2, None, false, 5);
+            let (cuts, label) = draw_partition(kind, 2, None, BOTH_WAYS, 5);
             assert!(cuts.is_cut(0, 1) && cuts.is_cut(1, 0), "{label}");
         }
     }
 
     #[test]
     fn label_names_the_isolated_nodes() {
-        let label = |kind, nodes, one_way| made(kind, nodes, Some(1), one_way, 2).1;
-        assert_eq!(label(PartitionKind::One, 3, false), "partition: n1 isolated from the rest");
+        let label = |kind, nodes, one_way| draw_partition(kind, nodes, Some(1), one_way, 2).1;
+        assert_eq!(label(PartitionKind::One, 3, BOTH_WAYS), "partition: n1 isolated from the rest");
         let one_way = "partition: n1 cannot send to the rest";
-        assert_eq!(label(PartitionKind::One, 3, true), one_way);
-        assert_eq!(label(PartitionKind::MinorityThird, 6, false), "partition: n1 n2 isolated from the rest");
+        assert_eq!(label(PartitionKind::One, 3, ONE_WAY), one_way);
+        assert_eq!(label(PartitionKind::MinorityThird, 6, BOTH_WAYS), "partition: n1 n2 isolated from the rest");
         let ring = "partition: n1 and n0 see n2, but not each other";
-        assert_eq!(label(PartitionKind::MajoritiesRing, 3, false), ring);
+        assert_eq!(label(PartitionKind::MajoritiesRing, 3, BOTH_WAYS), ring);
         let ring = "partition: each node sees 1 neighbour on either side in the ring n1 n2 n4 n0 n3";
-        assert_eq!(label(PartitionKind::MajoritiesRing, 5, false), ring);
-        assert!(label(PartitionKind::Majority, 10_000, false).ends_with("and 4900 more isolated from the rest"));
+        assert_eq!(label(PartitionKind::MajoritiesRing, 5, BOTH_WAYS), ring);
+        assert!(label(PartitionKind::Majority, 10_000, BOTH_WAYS).ends_with("and 4900 more isolated from the rest"));
     }
 
     #[test]
     fn ring_scales_to_ten_thousand_nodes() {
-        let (cuts, _) = made(PartitionKind::MajoritiesRing, 10_000, None, false, 1);
+        let (cuts, _) = draw_partition(PartitionKind::MajoritiesRing, 10_000, None, BOTH_WAYS, 1);
+
+        // Each node reaches 5,000 of the 9,999 others.
         assert_eq!(cuts.count(), 10_000 * (9_999 - 5_000));
     }
 
-    fn made(kind: PartitionKind, nodes: usize, victim: Option<usize>, one_way: bool, seed: u64) -> (Cuts, String) {
+    fn draw_partition(
+        kind: PartitionKind,
+        nodes: usize,
+        victim: Option<usize>,
+        one_way: bool,
+        seed: u64,
+    ) -> (Cuts, String) {
         let mut rng = XorShiftRng::seed_from_u64(seed);
         match partition(kind, (0..nodes).collect(), nodes, victim, one_way, &mut rng) {
             Fault::Partition { cuts, label, .. } => (cuts, label),
