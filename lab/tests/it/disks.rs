@@ -35,14 +35,21 @@ fn run(settings: Settings, strategy: Strategy) -> (Trace, Judgement) {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn acknowledged_data_survives_crashes_and_disk_faults() {
-    let kinds = [FaultKind::DiskSlow, FaultKind::DiskStall, FaultKind::DiskFull, FaultKind::DiskFail];
+    let plans: [&[FaultKind]; 5] = [
+        &[FaultKind::Kill],
+        &[FaultKind::Kill, FaultKind::DiskSlow],
+        &[FaultKind::Kill, FaultKind::DiskStall],
+        &[FaultKind::Kill, FaultKind::DiskFull],
+        &[FaultKind::Kill, FaultKind::DiskFail],
+    ];
+
     let mut faults = 0;
     for workload in Workload::value_variants().iter().copied().filter(|workload| workload.is_replicated()) {
         for strategy in Strategy::ALL {
             for seed in 0..12 {
-                // Only kills, or kills and one kind of disk fault.
-                let kinds = [&[FaultKind::Kill], kinds[..seed as usize % 5].last().copied().as_slice()].concat();
-                let (trace, judgement) = run(settings(workload, &kinds, seed), strategy);
+                let kinds = plans[seed as usize % plans.len()];
+                let (trace, judgement) = run(settings(workload, kinds, seed), strategy);
+
                 let context = format!("{workload:?}, {strategy:?}, seed {seed}, {kinds:?}: {:#?}", judgement.findings);
                 assert_ne!(judgement.validity, Validity::Invalid, "{context}");
                 assert!(trace.deaths.is_empty(), "{context}");
@@ -50,23 +57,27 @@ fn acknowledged_data_survives_crashes_and_disk_faults() {
             }
         }
     }
-    assert!(faults > 2_000, "{faults}");
+
+    assert!(faults > 2_000, "only {faults} faults were injected");
 }
 
 #[test]
 fn only_a_lost_disk_excuses_a_lost_value() {
-    let schedule = |loses_disk: bool| {
-        let at = |seconds, what| Scheduled { at_us: seconds * SECOND, what };
-        // No other node receives what n0 acknowledges.
-        let lost = loses_disk.then(|| at(3, Planned::LoseDisk(0)));
-        let kill = [at(0, Planned::Isolate(vec![0])), at(3, Planned::Kill(0))].into_iter().chain(lost);
-        kill.chain([at(3, Planned::Restart(0)), at(3, Planned::Heal)]).collect()
-    };
+    let at = |seconds, what| Scheduled { at_us: seconds * SECOND, what };
+
     for (loses_disk, workload) in
         [(false, Workload::Broadcast), (true, Workload::Broadcast), (true, Workload::GCounter)]
     {
-        let faults = FaultPlan { schedule: schedule(loses_disk), ..FaultPlan::default() };
+        // No other node receives what n0 acknowledges.
+        let mut schedule = vec![at(0, Planned::Isolate(vec![0])), at(3, Planned::Kill(0))];
+        if loses_disk {
+            schedule.push(at(3, Planned::LoseDisk(0)));
+        }
+        schedule.extend([at(3, Planned::Restart(0)), at(3, Planned::Heal)]);
+        let faults = FaultPlan { schedule, ..FaultPlan::default() };
+
         let (trace, judgement) = run(Settings { faults, ..settings(workload, &[], 1) }, Strategy::Rumor);
+
         assert_eq!(judgement.validity, Validity::Valid, "{:#?}", judgement.findings);
         let died = trace.deaths.iter().map(|death| death.unsent.len() + death.undelivered.len()).sum::<usize>();
         assert_eq!(died > 10, loses_disk, "{died} operations died");
@@ -93,7 +104,9 @@ fn crash_around_any_batch_loses_no_visible_write() {
             let crashes = explore::Options { disks: true, crashes: 1, crashes_disk: 1, ..explore::Options::default() };
             let options = explore::Options { nodes: 2, strategies, writes, reach: Reach::Detours(2), ..crashes };
             let report = explore::run(&options).unwrap();
-            assert_eq!((report.ended, report.found.is_none()), (Ended::Complete, true), "{:?}", report.found);
+
+            assert!(report.found.is_none(), "{:?}", report.found);
+            assert_eq!(report.ended, Ended::Complete);
         }
     }
 }

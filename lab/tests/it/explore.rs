@@ -13,6 +13,10 @@ use rumormill_lab::explore::{
 
 use crate::scale::is_full;
 
+/// The storage on which [`replay`] runs a trail.
+const ON_HEAP: bool = true;
+const ON_FIXED_STORAGE: bool = false;
+
 /// One step less than in a campaign.
 fn depth(full: u8) -> Reach {
     Reach::Depth(if is_full() { full } else { full - 1 })
@@ -48,6 +52,8 @@ fn assert_complete(options: &Options) -> Report {
     let report = run(options).unwrap();
     assert!(report.found.is_none(), "{:?}", report.found);
     assert_eq!(report.ended, Ended::Complete);
+
+    // The shares of all trails add up to the whole, apart from rounding.
     let progress = report.progress;
     assert!(progress.share > 0.999 && progress.share < 1.001, "{progress:?}");
     assert!(progress.sampled > 0 && progress.leaves > 0, "{progress:?}");
@@ -90,8 +96,10 @@ fn small_spaces_with_loss_have_no_violation() {
 #[test]
 fn a_third_node_learns_a_write_by_overhearing() {
     let steps = vec![Step::Write(Kind::Set, 0), "overhear n0>n1 1 n2".parse().unwrap()];
-    let replayed = replay(&Trail { options: calm(), steps }, true).unwrap();
-    assert_eq!((replayed.violation, replayed.skipped), (None, Vec::new()));
+    let replayed = replay(&Trail { options: calm(), steps }, ON_HEAP).unwrap();
+
+    assert_eq!(replayed.violation, None);
+    assert_eq!(replayed.skipped, []);
     assert!(replayed.told.contains("n1@10 nothing | n2@10 set"), "{}", replayed.told);
 }
 
@@ -116,13 +124,16 @@ fn empty_node_after_a_crash_has_a_short_trail() {
 #[track_caller]
 fn assert_rule_is_needed(rule: Rule, options: &Options) -> Violation {
     let report = run(options).unwrap();
-    assert_eq!((report.ended, report.found.is_none()), (Ended::Complete, true), "{rule:?}: {:?}", report.found);
+    assert!(report.found.is_none(), "{rule:?}: {:?}", report.found);
+    assert_eq!(report.ended, Ended::Complete, "{rule:?}");
+
     let found = run(&Options { without: vec![rule], ..options.clone() }).unwrap().found;
     let Found { trail, violation, .. } = found.unwrap_or_else(|| panic!("no violation found without {rule:?}"));
-    assert_eq!(replay(&trail, true).unwrap().violation, Some(violation.clone()));
+    assert_eq!(replay(&trail, ON_HEAP).unwrap().violation, Some(violation.clone()));
+
     // The same trail is valid when the rule is enabled.
     let with_it = Trail { options: Options { without: Vec::new(), ..trail.options }, steps: trail.steps };
-    assert_eq!(replay(&with_it, false).unwrap().violation, None, "{rule:?}");
+    assert_eq!(replay(&with_it, ON_FIXED_STORAGE).unwrap().violation, None, "{rule:?}");
     violation
 }
 
@@ -163,8 +174,8 @@ fn rule_every_change_is_needed() {
     let rumor = Options { nodes: 2, writes: vec![Kind::Store; 2], crashes: 1, reach: Reach::Depth(6), ..calm() };
     // The relay needs two more steps to go quiet before the late message, so the first steps are fixed.
     let from = vec![Step::Write(Kind::Store, 1), Step::Crash(1), Step::Write(Kind::Store, 1)];
-    let (strategies, writes) = (Strategies::Relay, Vec::new());
-    let relay = Options { strategies, writes, crashes: 0, from: from.clone(), ..rumor.clone() };
+    let relay = Options { strategies: Strategies::Relay, writes: Vec::new(), crashes: 0, from, ..rumor.clone() };
+
     for options in [rumor, relay] {
         let violation = assert_rule_is_needed(Rule::EveryChange, &options);
         assert!(matches!(violation, Violation::Differ { silent: true, .. }), "{violation}");
@@ -189,8 +200,9 @@ fn without_stable_by_all_a_dead_relay_loses_a_value() {
     let Found { violation, trail, .. } = run(&dies).unwrap().found.unwrap();
     assert!(matches!(violation, Violation::Differ { silent: true, .. }), "{violation}");
     assert!(trail.steps.iter().any(|step| matches!(step, Step::Kill(_))), "{trail}");
+
     let with_it = Trail { options: Options { without: Vec::new(), ..trail.options }, steps: trail.steps };
-    assert_eq!(replay(&with_it, false).unwrap().violation, None);
+    assert_eq!(replay(&with_it, ON_FIXED_STORAGE).unwrap().violation, None);
 }
 
 #[test]
@@ -243,7 +255,7 @@ fn replay_on_two_nodes(parts: &[&[&str]]) -> String {
     let options = Options { nodes: 2, ..detours(Strategies::Rumor, 0) };
     let steps = parts.concat().iter().map(|step| step.parse().unwrap()).collect();
 
-    let replayed = replay(&Trail { options, steps }, false).unwrap();
+    let replayed = replay(&Trail { options, steps }, ON_FIXED_STORAGE).unwrap();
     assert_eq!(replayed.skipped, [], "{}", replayed.told);
     assert_eq!(replayed.violation, None, "{}", replayed.told);
     replayed.told
@@ -281,7 +293,7 @@ fn a_write_that_waits_for_the_disk_of_a_removed_node_is_a_documented_limit() {
     let trail = "nodes 2\nstrategy relay\ngreeted true\ndisks true\nsteps\n\
                  crash n1\nremove n0 n1\npersist n0\nwrite store n1\nwrite delete n0";
 
-    let replayed = replay(&trail.parse().unwrap(), false).unwrap();
+    let replayed = replay(&trail.parse().unwrap(), ON_FIXED_STORAGE).unwrap();
 
     assert_eq!(replayed.violation, None, "{}", replayed.told);
     assert!(replayed.told.contains("Documented limit: a removed node's write"), "{}", replayed.told);
@@ -298,8 +310,8 @@ fn changes_that_wait_for_the_disk_do_not_fill_the_store_of_a_search() {
                  crash n1\nwrite store n1\nleave n1\nwrite delete n0\nwrite store n0";
     let trail: Trail = trail.parse().unwrap();
 
-    let fixed = replay(&trail, false).unwrap();
-    let heap = replay(&trail, true).unwrap();
+    let fixed = replay(&trail, ON_FIXED_STORAGE).unwrap();
+    let heap = replay(&trail, ON_HEAP).unwrap();
 
     assert_eq!(fixed.violation, None, "{}", fixed.told);
     assert_eq!(fixed.lines, heap.lines);
@@ -358,21 +370,26 @@ fn rule_hand_over_is_needed() {
 fn parsed_trail_reproduces_on_both_storages() {
     let found = run(&crash()).unwrap().found.unwrap();
     let trail: Trail = found.trail.to_string().parse().unwrap();
-    let (few, heap) = (replay(&trail, false).unwrap(), replay(&trail, true).unwrap());
+
+    let few = replay(&trail, ON_FIXED_STORAGE).unwrap();
+    let heap = replay(&trail, ON_HEAP).unwrap();
+
     assert_eq!(few.violation, Some(found.violation));
-    assert_eq!((&few.violation, few.lines), (&heap.violation, heap.lines));
-    assert_eq!((few.broken_at, few.skipped), (None, Vec::new()));
+    assert_eq!(few.violation, heap.violation);
+    assert_eq!(few.lines, heap.lines);
+    assert_eq!(few.broken_at, None);
+    assert_eq!(few.skipped, []);
     assert!(few.told.contains("heal") && few.told.contains("\"gossip\""), "{}", few.told);
 
     let mut edited = trail.clone();
     edited.steps.extend([Step::Remove(0, 9), Step::Join(0, 9)]);
-    assert_eq!(replay(&edited, false).unwrap().skipped.len(), 2);
+    assert_eq!(replay(&edited, ON_FIXED_STORAGE).unwrap().skipped.len(), 2);
 
     // The trail is minimal: removing any step removes the violation.
     for at in 0..trail.steps.len() {
         let mut shorter = trail.clone();
         shorter.steps.remove(at);
-        assert_ne!(replay(&shorter, false).unwrap().violation, few.violation, "{shorter}");
+        assert_ne!(replay(&shorter, ON_FIXED_STORAGE).unwrap().violation, few.violation, "{shorter}");
     }
 }
 
@@ -380,12 +397,16 @@ fn parsed_trail_reproduces_on_both_storages() {
 #[ignore = "slow; the gate runs it"]
 fn search_stops_at_its_limits() {
     let deep = Options { reach: Reach::Depth(30), ..calm() };
+
     let report = run(&Options { max_states: 20_000, ..deep.clone() }).unwrap();
-    assert_eq!((report.ended, report.found.is_none()), (Ended::States, true));
+    assert_eq!(report.ended, Ended::States);
+    assert!(report.found.is_none());
     assert!(report.progress.complete >= 2 && report.progress.share < 1.0, "{:?}", report.progress);
+
     let report = run(&Options { max_time: Duration::from_millis(300), ..deep.clone() }).unwrap();
     assert_eq!(report.ended, Ended::Time);
     assert!(report.progress.complete < 30, "{:?}", report.progress);
+
     let report = run(&Options { max_bytes: 3_000_000, ..deep }).unwrap();
     assert_eq!(report.ended, Ended::Memory);
 }
@@ -400,22 +421,28 @@ fn command_reports_and_replays_a_trail() {
     };
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("crash.trail").display().to_string();
     let calm = ["--greeted", "--depth", "4"];
+
     let (status, out, err) = lab(&[&calm[..], &["--crashes", "0"]].concat());
     assert_eq!(status, Some(0), "{out}{err}");
     assert!(out.contains("No violation within depth 4") && out.contains("per second"), "{out}");
+
     let (status, out, err) = lab(&[&calm[..], &["--lenient", "--without", "views", "--trail-out", &file]].concat());
     assert_eq!(status, Some(1), "{out}{err}");
     assert!(out.contains("at the end nodes differ") && out.contains("\ncrash n"), "{out}");
+
     let (status, out, err) = lab(&["--trail", &file]);
     assert_eq!(status, Some(1), "{out}{err}");
     assert!(
         out.contains("at the end nodes differ") && out.contains("On the heap the nodes produce the same output"),
         "{out}"
     );
+
     let (status, out, err) = lab(&["--from", &file, "--crashes", "0", "--writes", "none", "--depth", "1"]);
     assert_eq!(status, Some(1), "{out}{err}");
+
     let (status, out, err) = lab(&["--small", "n1", "--depth", "2", "--crashes", "0", "--cuts", "1", "--deaths", "1"]);
     assert_eq!(status, Some(0), "{out}{err}");
+
     for (args, expected) in [
         (&["--nodes", "5"][..], "from 2 to 4"),
         (&["--small", "n3"], "no n3"),

@@ -12,8 +12,16 @@ use rumormill_lab::shrink::Case;
 use rumormill_lab::sim::{self, Program, Simulated};
 
 fn settings(workload: Workload, seed: u64, faults: FaultPlan) -> Settings {
-    let (rate, time_limit_us, recovery_us) = (20.0, 10 * SECOND, 32 * SECOND);
-    Settings { workload, rate, time_limit_us, latency_us: 50_000, recovery_us, faults, seed, ..Settings::default() }
+    Settings {
+        workload,
+        rate: 20.0,
+        time_limit_us: 10 * SECOND,
+        latency_us: 50_000,
+        recovery_us: 32 * SECOND,
+        faults,
+        seed,
+        ..Settings::default()
+    }
 }
 
 fn program(workload: Workload, strategy: Strategy) -> Program {
@@ -23,11 +31,13 @@ fn program(workload: Workload, strategy: Strategy) -> Program {
     }
 }
 
+/// Runs a simulation, which must be valid.
 fn run(settings: Settings, strategy: Strategy) -> (Simulated, Judgement) {
     let program = program(settings.workload, strategy);
     let done = sim::run(settings, &program).unwrap();
     let judgement = judge::judge(&done.settings, &done.history, &done.trace);
-    let (workload, seed) = (done.settings.workload, done.settings.seed);
+
+    let Settings { workload, seed, .. } = done.settings;
     let findings = &judgement.findings;
     assert_eq!(judgement.validity, Validity::Valid, "{workload:?}, {strategy:?}, seed {seed}: {findings:#?}");
     (done, judgement)
@@ -38,10 +48,13 @@ fn run(settings: Settings, strategy: Strategy) -> (Simulated, Judgement) {
 fn membership_changes_under_load_lose_nothing() {
     let workloads = [Workload::Broadcast, Workload::PnCounter, Workload::Kv];
     for (workload, strategy) in workloads.into_iter().flat_map(|workload| Strategy::ALL.map(|all| (workload, all))) {
-        for (seed, has_disks) in (0..6).map(|seed| (seed, seed % 2 == 1)) {
+        for seed in 0..6 {
+            let has_disks = seed % 2 == 1;
             let kinds = vec![FaultKind::Membership, FaultKind::Partition, FaultKind::Pause, FaultKind::Loss];
             let faults = FaultPlan { kinds, interval_us: SECOND, ..FaultPlan::default() };
+
             let (done, judgement) = run(Settings { has_disks, ..settings(workload, seed, faults) }, strategy);
+
             let members = judgement.members.unwrap();
             assert!(members.joined + members.left + members.removed + members.replaced > 0, "seed {seed}");
             assert_eq!(members.over_time.last().unwrap().1, done.trace.views.wanted.len(), "seed {seed}");
@@ -54,7 +67,9 @@ fn rolling_replacement_fails_no_operation() {
     for strategy in Strategy::ALL {
         let faults = FaultPlan { schedule: rolling(5, 20 * SECOND), ..FaultPlan::default() };
         let load = Settings { time_limit_us: 20 * SECOND, ..settings(Workload::Broadcast, 1, faults) };
+
         let (done, judgement) = run(load, strategy);
+
         assert!(done.history.ops.iter().all(|op| op.answer().is_some()), "{strategy:?}");
         assert_eq!(done.trace.views.wanted, BTreeSet::from_iter(5..10), "{strategy:?}");
         let members = judgement.members.unwrap();
@@ -114,9 +129,11 @@ fn replay_reproduces_the_membership() {
     let kinds = vec![FaultKind::Membership, FaultKind::Kill];
     let faults = FaultPlan { kinds, interval_us: SECOND, ..FaultPlan::default() };
     let (first, _) = run(settings(Workload::Broadcast, 4, faults), Strategy::Rumor);
+
     let case = Case::new(&first.settings, recording::events(&first.history, &first.trace));
     let (settings, requests) = case.parts();
     let again = sim::repeat(settings, requests, &program(Workload::Broadcast, Strategy::Rumor)).unwrap();
+
     let ops = |done: &Simulated| serde_json::to_string(&done.history).unwrap();
     assert_eq!(first.trace.views.listed, again.trace.views.listed);
     assert_eq!(ops(&first), ops(&again));

@@ -34,8 +34,15 @@ fn faults(kinds: &[FaultKind], interval_us: u64, loss_rate: f64) -> FaultPlan {
 }
 
 fn run(settings: Settings) -> (Simulated, Judgement) {
-    let workload = settings.workload.of_node();
-    let program = Program { config: Config { workload: Some(workload), ..Config::default() }, ..Program::default() };
+    run_with(settings, |_| {})
+}
+
+/// Runs nodes whose options `change` has adjusted.
+fn run_with(settings: Settings, change: impl Fn(&mut Program)) -> (Simulated, Judgement) {
+    let config = Config { workload: Some(settings.workload.of_node()), ..Config::default() };
+    let mut program = Program { config, ..Program::default() };
+    change(&mut program);
+
     let done = sim::run(settings, &program).unwrap();
     let judgement = judge::judge(&done.settings, &done.history, &done.trace);
     (done, judgement)
@@ -43,9 +50,9 @@ fn run(settings: Settings) -> (Simulated, Judgement) {
 
 #[track_caller]
 fn assert_valid(settings: Settings) {
-    let (workload, seed, plan) = (settings.workload, settings.seed, settings.faults.clone());
-    let (_, judgement) = run(settings);
-    assert_eq!(judgement.validity, Validity::Valid, "{workload:?}, seed {seed}, {plan:?}: {:#?}", judgement.findings);
+    let (done, judgement) = run(settings);
+    let Settings { workload, seed, faults, .. } = done.settings;
+    assert_eq!(judgement.validity, Validity::Valid, "{workload:?}, seed {seed}, {faults:?}: {:#?}", judgement.findings);
 }
 
 #[test]
@@ -101,8 +108,7 @@ fn entries_beyond_a_gap_survive_their_author() {
     }
 }
 
-/// A timer that is pending while its node is paused must run after the node resumes. Regression: a node that was paused
-/// for less than its timer's remaining time never woke up unless it received a message, and diverged permanently.
+/// A timer that is pending while its node is paused must run after the node resumes.
 #[test]
 fn timers_survive_a_pause() {
     let kinds = [FaultKind::Partition, FaultKind::Pause, FaultKind::Loss, FaultKind::Duplicate];
@@ -118,6 +124,7 @@ fn timers_survive_a_pause() {
         ..settings(Workload::PnCounter, 98)
     };
     assert_valid(found);
+
     // All links are blocked until just before the pause, so only a timer of n0 can bring its value to n1.
     let event = |at_ms: u64, what| Scheduled { at_us: at_ms * 1_000, what };
     let schedule = vec![
@@ -163,6 +170,7 @@ fn every_message_is_accounted_for() {
         let plan = faults(&[FaultKind::Partition, FaultKind::Loss, FaultKind::Duplicate, FaultKind::Kill], SECOND, 0.2);
         let (done, judgement) = run(Settings { network, faults: plan, ..settings(Workload::GSet, 3) });
         let net = done.trace.net;
+
         assert_eq!(net.peer_sent as usize, done.trace.messages.len());
         assert_eq!(net.peer_sent + net.duplicated, net.peer_delivered + net.cut + net.lost, "{net:?}");
         assert!(net.cut > 0 && net.lost > 0 && net.duplicated > 0 && net.to_dead > 0, "{net:?}");
@@ -192,16 +200,6 @@ fn string_and_mixed_values_are_valid() {
     }
 }
 
-/// The shared setup of the tests below. They test that the options work, not how well the node performs.
-fn started(settings: Settings, change: impl Fn(&mut Program)) -> (Simulated, Judgement) {
-    let config = Config { workload: Some(settings.workload.of_node()), ..Config::default() };
-    let mut program = Program { config, ..Program::default() };
-    change(&mut program);
-    let done = sim::run(settings, &program).unwrap();
-    let judgement = judge::judge(&done.settings, &done.history, &done.trace);
-    (done, judgement)
-}
-
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn relay_meets_its_targets_from_the_start() {
@@ -218,10 +216,12 @@ fn relay_meets_its_targets_from_the_start() {
             interval_us: u64::from(interval_ms) * 1_000,
             ..settings(Workload::Broadcast, seed)
         };
-        let (_, judgement) = started(load, |program| {
+
+        let (_, judgement) = run_with(load, |program| {
             program.config.strategy = rumormill_core::Strategy::Relay;
             program.config.gossip_interval_ms = Some(interval_ms);
         });
+
         assert_eq!(judgement.validity, Validity::Valid, "seed {seed}: {:#?}", judgement.findings);
         let latest = judgement.set.unwrap().stable_latency_ms.max;
         assert!(judgement.messages_per_op <= messages, "seed {seed}: {}", judgement.messages_per_op);
@@ -237,13 +237,15 @@ fn nodes_can_have_individual_options() {
         program.others = vec![(1, config, limits), (2, config, limits)];
     };
     // Mixed strategies can take over 5 s to go quiet. The lab derives its deadline from this interval.
-    let (_, judgement) = started(Settings { interval_us: SECOND, ..settings(Workload::Broadcast, 1) }, relay);
+    let (_, judgement) = run_with(Settings { interval_us: SECOND, ..settings(Workload::Broadcast, 1) }, relay);
     assert_eq!(judgement.validity, Validity::Valid, "{:#?}", judgement.findings);
+
+    // Only the node with the small set rejects values, with error 11.
     let small = |program: &mut Program| {
         let limits = Limits { values: 20, ..sim::limits_for(&settings(Workload::Broadcast, 1)) };
         program.others = vec![(3, program.config, limits)];
     };
-    let (done, _) = started(settings(Workload::Broadcast, 1), small);
+    let (done, _) = run_with(settings(Workload::Broadcast, 1), small);
     let refused = done.history.ops.iter().filter(|op| matches!(op.outcome, Outcome::Fail { code: 11, .. }));
     let nodes: std::collections::BTreeSet<usize> = refused.map(|op| op.node).collect();
     assert_eq!(nodes.into_iter().collect::<Vec<_>>(), [3]);
@@ -252,19 +254,23 @@ fn nodes_can_have_individual_options() {
 #[test]
 fn wall_clocks_can_differ_and_jump() {
     let writes = Settings { clocks_us: vec![(1, 30_000_000)], ..settings(Workload::Kv, 1) };
-    let (_, judgement) = started(writes.clone(), |_| {});
+    let (_, judgement) = run(writes.clone());
     assert!(!wrong(&judgement).contains(&"lww"), "{:#?}", judgement.findings);
+
     // Nodes adopt the timestamps of their peers, so only an isolated node shows whose clock is ahead.
     let schedule = vec![Scheduled { at_us: 0, what: Planned::Isolate(vec![1]) }];
-    let (done, _) = started(Settings { faults: FaultPlan { schedule, ..FaultPlan::default() }, ..writes }, |_| {});
+    let (done, _) = run(Settings { faults: FaultPlan { schedule, ..FaultPlan::default() }, ..writes });
+    // The wall clocks start at 1,700,000,000 s. Offsets are rounded to seconds.
     let offsets_s = done.history.ops.iter().filter_map(|op| match op.answer() {
         Some(Answer::Stamp(stamp)) => Some((op.node, (stamp - op.invoked_us + SECOND / 2) / SECOND - 1_700_000_000)),
         _ => None,
     });
     assert_eq!(std::collections::BTreeSet::from_iter(offsets_s), [(0, 0), (1, 30), (2, 0), (3, 0), (4, 0)].into());
+
     let schedule = vec![Scheduled { at_us: SECOND, what: Planned::Clock(0, ClockChange::Jump(10_000_000)) }];
     let jump = FaultPlan { schedule, ..FaultPlan::default() };
-    let (done, _) = started(Settings { faults: jump, ..settings(Workload::Kv, 1) }, |_| {});
+    let (done, _) = run(Settings { faults: jump, ..settings(Workload::Kv, 1) });
+    // The run lasts 6 s, so only the jump explains a timestamp more than 10 s after its start.
     assert!(
         done.history.ops.iter().any(|op| matches!(op.answer(), Some(Answer::Stamp(at)) if *at > 1_700_000_010_000_000))
     );
@@ -275,8 +281,10 @@ fn nodes_can_be_configured_at_run_time() {
     let slow = Tuning { interval_ms: Some(2_000), ..Tuning::default() };
     let schedule = vec![Scheduled { at_us: 0, what: Planned::Configure(None, slow) }];
     let faults = FaultPlan { schedule, ..FaultPlan::default() };
-    let (_, before) = started(settings(Workload::Broadcast, 1), |_| {});
-    let (_, slower) = started(Settings { faults, ..settings(Workload::Broadcast, 1) }, |_| {});
+
+    let (_, before) = run(settings(Workload::Broadcast, 1));
+    let (_, slower) = run(Settings { faults, ..settings(Workload::Broadcast, 1) });
+
     assert!(
         slower.messages_per_op < before.messages_per_op / 2.0,
         "{} {}",
@@ -298,7 +306,9 @@ fn preload_replicates_over_a_slow_link() {
         time_limit_us: 2 * SECOND,
         ..settings(Workload::Broadcast, 1)
     };
-    let (done, judgement) = started(begun, |_| {});
+
+    let (done, judgement) = run(begun);
+
     assert!(
         !wrong(&judgement).contains(&"phantom") && !wrong(&judgement).contains(&"protocol"),
         "{:#?}",
@@ -318,17 +328,20 @@ fn late_reply_mutes_a_node_on_request() {
     let schedule = vec![event(SECOND, Planned::Pause(0)), event(5 * SECOND, Planned::Resume(0))];
     let faults = FaultPlan { schedule, ..FaultPlan::default() };
     let paused = Settings { faults, timeout_us: SECOND, time_limit_us: 10 * SECOND, ..settings(Workload::GSet, 1) };
-    let (_, forgiven) = started(paused.clone(), |_| {});
+
+    let (_, forgiven) = run(paused.clone());
     assert!(!wrong(&forgiven).contains(&"protocol"), "{:#?}", forgiven.findings);
-    let (done, muted) = started(Settings { mute_late: true, ..paused.clone() }, |_| {});
+
+    let (done, muted) = run(Settings { mute_late: true, ..paused.clone() });
     assert!(wrong(&muted).contains(&"protocol"), "{:#?}", muted.findings);
     let later =
         done.history.ops.iter().filter(|op| op.node == 0 && op.invoked_us > done.trace.main_from_us + 6 * SECOND);
     assert!(later.clone().count() > 2 && later.clone().all(|op| op.answer().is_none()));
+
     // A node that was suspended for more than four seconds drops its queued input, and is not muted.
     let mut longer = Settings { mute_late: true, ..paused };
     longer.faults.schedule[1].at_us = 6 * SECOND;
-    let (_, judgement) = started(longer, |_| {});
+    let (_, judgement) = run(longer);
     assert!(!wrong(&judgement).contains(&"protocol"), "{:#?}", judgement.findings);
 }
 
@@ -336,10 +349,13 @@ fn late_reply_mutes_a_node_on_request() {
 fn keep_dead_and_ops_until_take_effect() {
     let schedule = vec![Scheduled { at_us: 5 * SECOND, what: Planned::Kill(0) }];
     let faults = FaultPlan { schedule, keep_dead: true, ..FaultPlan::default() };
-    let (done, _) = started(Settings { faults, ops_until_us: Some(2 * SECOND), ..settings(Workload::GSet, 1) }, |_| {});
+
+    let (done, _) = run(Settings { faults, ops_until_us: Some(2 * SECOND), ..settings(Workload::GSet, 1) });
+
     let last = done.history.ops.iter().filter(|op| op.phase == Phase::Main).map(|op| op.invoked_us).max().unwrap();
     assert!(last <= done.trace.main_from_us + 2 * SECOND);
     assert!(done.trace.main_until_us >= done.trace.main_from_us + 6 * SECOND);
+
     let changes: Vec<_> = done.trace.faults.iter().map(|event| event.what).collect();
     assert_eq!(changes, [FaultChange::Kill { node: 0 }]);
 }
@@ -351,13 +367,16 @@ fn message_outcomes_match_the_network_counters() {
         let kinds = [FaultKind::Partition, FaultKind::Loss, FaultKind::Duplicate, FaultKind::Kill];
         let settings = Settings { network, faults: faults(&kinds, SECOND, 0.2), ..settings(Workload::Broadcast, 3) };
         let (done, _) = run(settings);
-        let (trace, latency_us) = (&done.trace, done.settings.latency_us);
+        let trace = &done.trace;
+        let latency_us = done.settings.latency_us;
+
         let mut counts = std::collections::BTreeMap::new();
         for (index, message) in trace.messages.iter().enumerate() {
             let (end, took_us) = trace.journeys.end(index).unwrap();
             *counts.entry(format!("{end:?}")).or_insert(0) += 1;
             assert!(end != End::Arrived || took_us >= latency_us, "{message:?} took {took_us} µs");
         }
+
         let count = |end: End| counts.get(&format!("{end:?}")).copied().unwrap_or(0);
         assert_eq!(count(End::Lost), trace.net.lost, "{network:?}");
         // A duplicate may have a different outcome.
@@ -367,6 +386,7 @@ fn message_outcomes_match_the_network_counters() {
         // `to_dead` includes client requests to dead nodes.
         let delivered = trace.net.peer_delivered;
         assert!((delivered - trace.net.to_dead..=delivered).contains(&arrived), "{network:?}: {arrived}, {counts:?}");
+
         // Each value reached a node in a message that carried it, or from a client.
         let brought =
             trace.arrivals.iter().flat_map(|(value, at)| at.iter().enumerate().map(move |(n, at)| (*value, n, *at)));
@@ -405,7 +425,7 @@ fn full_stores_are_a_documented_limit_only_with_tombstones_at_level_0() {
     assert!(!is_documented_limit(12, 1), "the live keys do not fit");
 }
 
-/// Regression: every fourth seed chose a staging buffer too small to log the evictions that one message causes.
+/// The staging buffer must hold the evictions that one message causes.
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn small_store_with_a_disk_evicts_with_every_seed() {
@@ -424,7 +444,7 @@ fn small_store_with_a_disk_evicts_with_every_seed() {
         };
         let limits = Limits { keys: 100, ..sim::limits_for(&churn) };
 
-        let (_, judgement) = started(churn, |program| {
+        let (_, judgement) = run_with(churn, |program| {
             program.config.strategy = rumormill_core::Strategy::Relay;
             program.config.gossip_interval_ms = Some(900);
             program.feature_level = 2;
