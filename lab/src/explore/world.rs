@@ -236,8 +236,10 @@ impl<S: Application> World<S> {
     fn note_leave(&mut self, at: u8) {
         self.leaving.insert(at);
 
-        // A dead process's message may arrive after the handover, and no other node may have its writes.
-        if self.net.iter().any(|flight| flight.packet.to == at && flight.is_from_dead_process) {
+        // A member that has restarted can confirm the handover without the writes of its earlier process, which are still
+        // in flight. The manual warns of such restarts. The writes of a member that stays down must be handed over.
+        let is_from_restarted_node = |flight: &Flight| flight.is_from_dead_process && self.is_alive(flight.packet.from);
+        if self.net.iter().any(|flight| flight.packet.to == at && is_from_restarted_node(flight)) {
             self.orphaned.insert(at);
         }
     }
