@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -218,6 +219,14 @@ fn log_surprises(options: &ServiceOptions) {
         && let Some(data_dir) = &options.data_path
     {
         warn_of_other_names(data_dir, &options.name);
+    }
+
+    let tokens = std::env::var_os("CREDENTIALS_DIRECTORY").map(|folder| Path::new(&folder).join("tokens"));
+    if options.tokens_file.is_none() && tokens.is_some_and(|tokens| tokens.exists()) {
+        tracing::warn!(
+            "the credential `tokens` is unused, so clients need no token. systemd 250 and earlier skip a line with %d: \
+             write Environment=RUMORMILL_TOKENS_FILE=%t/credentials/%n/tokens"
+        );
     }
 }
 

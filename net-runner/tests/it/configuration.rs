@@ -10,7 +10,7 @@ use crate::support::{Folder, Node, SECRET, binary, exists, until};
 
 /// Starts a node in the folder with this configuration file. Returns its log up to the point at which it listens, and
 /// its exit code if it did not get there.
-fn start(folder: &Folder, config: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
+pub(crate) fn start(folder: &Folder, config: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
     fs::write(folder.at("node.toml"), config).unwrap();
     let mut command = binary(&["--name=n1", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--config=node.toml"]);
     command.current_dir(&folder.0).env("RUMORMILL_SECRET", SECRET).envs(variables.iter().copied());

@@ -23,4 +23,5 @@ mod secrets;
 mod service;
 mod status_page;
 mod support;
+mod systemd;
 mod typed;

@@ -90,15 +90,15 @@ impl Node {
     }
 
     pub(crate) fn start_with_secret(name: &str, secret: &str, more: &[&str]) -> Self {
-        Self::run(name, more, &[("RUMORMILL_SECRET", secret)])
+        Self::start_with_variables(name, more, &[("RUMORMILL_SECRET", secret)])
     }
 
     /// For tests that pass the secret in an option.
     pub(crate) fn start_without_secret(name: &str, more: &[&str]) -> Self {
-        Self::run(name, more, &[])
+        Self::start_with_variables(name, more, &[])
     }
 
-    fn run(name: &str, more: &[&str], variables: &[(&str, &str)]) -> Self {
+    pub(crate) fn start_with_variables(name: &str, more: &[&str], variables: &[(&str, &str)]) -> Self {
         let usual = ["--name", name, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "info"];
         let mut command = binary(&usual);
         let mut process = command.args(more).envs(variables.iter().copied()).stderr(Stdio::piped()).spawn().unwrap();
