@@ -14,7 +14,7 @@ use super::failure::{Failure, FailureKind};
 use super::formats::{EXPIRES_AT, EXPIRING, FORMAT, FORMAT_VERSION, LINE_COUNT, is_oversized};
 use super::import_lock;
 use super::many::{Pages, has_list, path_of};
-use super::output::print;
+use super::output::print_backup;
 use super::progress::Progress;
 use super::show::plain;
 use super::spool::Spool;
@@ -103,7 +103,7 @@ impl Output {
     fn append(&mut self, text: &str) -> Result<(), String> {
         self.buffer += text;
         if self.buffer.len() > BUFFER_BYTES {
-            print(&std::mem::take(&mut self.buffer))?;
+            print_backup(&std::mem::take(&mut self.buffer))?;
             self.progress.show(&format!("read {} entries", self.lines));
         }
         Ok(())
@@ -120,7 +120,7 @@ impl Output {
     }
 
     fn finish(self) -> Result<(), String> {
-        print(&format!("{},\"{LINE_COUNT}\":{}}}\n", self.buffer, self.lines))
+        print_backup(&format!("{},\"{LINE_COUNT}\":{}}}\n", self.buffer, self.lines))
     }
 }
 

@@ -59,6 +59,29 @@ fn a_backup_restores_edge_cases_and_rejects_truncation() {
     assert_eq!(other.json("/sets")["count"], 0);
 }
 
+#[test]
+fn only_an_export_fails_if_its_reader_has_gone() {
+    let node = Node::start("n1", &[]);
+    let into_closed_pipe = |command: &str| {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        binary(&["ctl", "--node", &node.http.to_string(), command]).stdout(writer).output().unwrap()
+    };
+
+    // An export of an empty node has a single write. The others fill its buffer of 64 KiB on the way.
+    for keys in [0, 3] {
+        for key in 0..keys {
+            assert_eq!(node.ask("PUT", &format!("/keys/{key}"), &"v".repeat(50_000)).0, 200);
+        }
+
+        let export = into_closed_pipe("export");
+
+        assert_eq!(export.status.code(), Some(3), "{export:?}");
+        assert!(String::from_utf8_lossy(&export.stderr).contains("the export is incomplete"), "{export:?}");
+    }
+    assert!(into_closed_pipe("keys").status.success());
+}
+
 /// Runs `ctl` with 20 MiB of data memory, and no temporary directory except a data directory.
 fn with_little_memory(node: &Node, folder: &Folder, args: &[&str], input: impl Into<Stdio>) -> String {
     let mut command = binary(&["ctl", "--node", &node.http.to_string()]);
