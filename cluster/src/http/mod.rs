@@ -25,6 +25,7 @@ mod request;
 mod response;
 mod scan;
 pub mod server;
+mod slots;
 pub mod tls;
 mod usage;
 mod watch;

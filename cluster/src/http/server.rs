@@ -1,37 +1,35 @@
-//! The HTTP server: connection limits, timeouts and TLS.
+//! The HTTP server: accepts connections, with or without TLS, and passes their requests on.
 
 use std::convert::Infallible;
 use std::error::Error;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::Response;
 use axum::response::IntoResponse as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt as _};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
 
 use super::problem::Problem;
+use super::slots::{HEADER_TIMEOUT, HeaderTimer, Slots};
 use super::{App, Request, router, serve_request, tls};
 use crate::counts::Count;
 use crate::transport::Stream;
 
 /// The connection limit, if the file descriptor limit allows it.
 const CONNECTIONS_MAX: usize = 4_096;
-/// The time limit for a request's headers. It is also the idle timeout.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a write to the client may block.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -61,14 +59,13 @@ pub fn serve(
 }
 
 async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, mut stops: watch::Receiver<bool>) {
-    let max = connections_max();
+    let slots = Arc::new(Slots::new(connections_max(), app.buffer_bytes()));
     let router = TowerToHyperService::new(router(app.clone()));
-    let permits = Arc::new(Semaphore::new(max));
     let connection_stops = stops.clone();
 
     let accept_all = async {
         loop {
-            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
+            let Some(slot) = slots.acquire().await else { return };
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
@@ -83,12 +80,14 @@ async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, 
             let router = router.clone();
             let stops = connection_stops.clone();
             let tls = tls.as_ref().map(|tls| Arc::clone(&tls.borrow()));
+            let timer = HeaderTimer::new(&slots);
             tokio::spawn(async move {
-                if let Err(why) = serve_one(stream, tls, |request| serve_request(&app, &router, request), stops).await {
+                let answer = |request| serve_request(&app, &router, request);
+                if let Err(why) = serve_one(stream, tls, timer, answer, stops).await {
                     tracing::debug!("HTTP connection failed: {why}");
                     app.handle.counts().one(Count::HttpBroken);
                 }
-                drop(permit);
+                drop(slot);
             });
         }
     };
@@ -97,8 +96,7 @@ async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, 
         _ = stops.wait_for(|stops| *stops) => {}
     }
 
-    // All permits are free once the last connection has closed.
-    let _ = permits.acquire_many(max as u32).await;
+    slots.all_free().await;
 }
 
 /// The first byte of a TLS handshake.
@@ -107,8 +105,9 @@ pub(crate) const TLS_HANDSHAKE: u8 = 22;
 async fn serve_one<F: Future<Output = Response<Body>>>(
     stream: TcpStream,
     tls: Option<Arc<ServerConfig>>,
+    timer: HeaderTimer,
     answer: impl Fn(Request) -> F,
-    mut stops: watch::Receiver<bool>,
+    stops: watch::Receiver<bool>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     // Nagle's algorithm would delay short responses.
     let _: io::Result<()> = stream.set_nodelay(true);
@@ -128,35 +127,186 @@ async fn serve_one<F: Future<Output = Response<Body>>>(
         _ => Box::new(stream),
     };
 
-    let has_served = AtomicBool::new(false);
-    let answers = service_fn(|request| {
-        has_served.store(true, Relaxed);
+    let answer_or_refuse = |request| {
         let answered = (!is_refused).then(|| answer(request));
         async {
-            Ok::<_, Infallible>(match answered {
+            match answered {
                 Some(answered) => answered.await,
                 None => Problem::bad("this port requires https").into_response(),
-            })
+            }
         }
-    });
+    };
+    Ok(serve_requests(stream, timer, answer_or_refuse, stops).await?)
+}
 
+/// Answers the requests of a connection, until either side closes it.
+async fn serve_requests<F: Future<Output = Response<Body>>>(
+    stream: Stream,
+    timer: HeaderTimer,
+    answer: impl Fn(Request) -> F,
+    mut stops: watch::Receiver<bool>,
+) -> hyper::Result<()> {
+    let answers = service_fn(|request| {
+        timer.note_request();
+        answer(request).map(Ok::<_, Infallible>)
+    });
     let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
+        .timer(timer.clone())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), answers);
+
     let mut connection = pin!(connection);
     tokio::select! {
-        done = connection.as_mut() => return ignore_idle_timeout(done, has_served.load(Relaxed)),
+        done = connection.as_mut() => return ignore_idle_timeout(done, timer.has_served()),
         _ = stops.wait_for(|stops| *stops) => connection.as_mut().graceful_shutdown(),
     }
-    Ok(connection.await?)
+    connection.await
 }
 
 /// The idle timeout of a connection that has served a request is not an error.
-fn ignore_idle_timeout(done: hyper::Result<()>, has_served: bool) -> Result<(), Box<dyn Error + Send + Sync>> {
+fn ignore_idle_timeout(done: hyper::Result<()>, has_served: bool) -> hyper::Result<()> {
     match done {
         Err(error) if error.is_timeout() && has_served => Ok(()),
-        done => Ok(done?),
+        done => done,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+    use tokio::time::Instant;
+
+    use super::super::slots::{IDLE_CONNECTION_BYTES, IDLE_TIMEOUT};
+    use super::*;
+
+    const REQUEST: &[u8] = b"GET /live HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    const LIMIT: usize = 64;
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// A port whose connections are in memory, so that the clock can be paused.
+    struct Port {
+        slots: Arc<Slots>,
+        stop: watch::Sender<bool>,
+    }
+
+    impl Port {
+        fn new(buffer_bytes: usize) -> Self {
+            Self { slots: Arc::new(Slots::new(LIMIT, buffer_bytes)), stop: watch::Sender::new(false) }
+        }
+
+        /// Waits for a slot, as a client does in the listener's backlog.
+        async fn connect(&self) -> DuplexStream {
+            let slot = self.slots.acquire().await;
+            let (client, server) = duplex(1_024);
+            let answer = |_| async { Response::new(Body::empty()) };
+            let served = serve_requests(Box::new(server), HeaderTimer::new(&self.slots), answer, self.stop.subscribe());
+            tokio::spawn(async move {
+                let _ = served.await;
+                drop(slot);
+            });
+            client
+        }
+
+        /// Opens connections that send one request each, and then stay idle.
+        async fn open_pool(&self, size: usize) -> Vec<DuplexStream> {
+            let mut pool = Vec::new();
+            for _ in 0..size {
+                let mut client = self.connect().await;
+                assert!(is_answered(&mut client).await);
+                pool.push(client);
+            }
+            pool
+        }
+    }
+
+    async fn is_answered(client: &mut DuplexStream) -> bool {
+        // A closed connection fails the read too.
+        let _ = client.write_all(REQUEST).await;
+        let mut response = [0; 1_024];
+        let bytes = client.read(&mut response).await.unwrap();
+        response[..bytes].starts_with(b"HTTP/1.1 200")
+    }
+
+    async fn time_until_closed(client: &mut DuplexStream) -> Duration {
+        let started = Instant::now();
+        client.read_to_end(&mut Vec::new()).await.unwrap();
+        started.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_outlasts_a_proxy_and_is_closed_in_the_end() {
+        let port = Port::new(usize::MAX);
+        let mut client = port.open_pool(1).await.remove(0);
+
+        for pause_s in [5, 6, 60, 61] {
+            sleep(pause_s * SECOND).await;
+            assert!(is_answered(&mut client).await, "after {pause_s} s");
+        }
+
+        assert_eq!(time_until_closed(&mut client).await, IDLE_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_headers_do_not_get_the_idle_timeout() {
+        let port = Port::new(usize::MAX);
+        for sent in [&[], &REQUEST[..20]] {
+            let mut client = port.connect().await;
+            client.write_all(sent).await.unwrap();
+
+            assert_eq!(time_until_closed(&mut client).await, HEADER_TIMEOUT);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connections_delay_a_probe_no_longer_than_unfinished_headers_do() {
+        let port = Port::new(usize::MAX);
+        let _long_idle = port.open_pool(LIMIT / 4).await;
+        sleep(2 * HEADER_TIMEOUT).await;
+
+        let started = Instant::now();
+        let _pool = port.open_pool(LIMIT).await;
+        assert_eq!(started.elapsed(), Duration::ZERO, "the long-idle connections should give way immediately");
+
+        let _probe = port.open_pool(1).await;
+        assert_eq!(started.elapsed(), HEADER_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn abandoned_connections_are_bounded_and_do_not_displace_a_periodic_client() {
+        // The first port is bounded by a quarter of its limit, and the second by its memory.
+        for (buffer_bytes, idle_max) in [(usize::MAX, LIMIT / 4), (10 * IDLE_CONNECTION_BYTES, 10)] {
+            let port = Port::new(buffer_bytes);
+            let mut periodic = port.open_pool(1).await.remove(0);
+            let mut abandoned = Vec::new();
+
+            for _ in 0..8 {
+                abandoned.extend(port.open_pool(5).await);
+                sleep(HEADER_TIMEOUT + SECOND).await;
+                assert!(is_answered(&mut periodic).await);
+            }
+            sleep(HEADER_TIMEOUT + SECOND).await;
+
+            let mut still_open = 0;
+            for client in abandoned.iter_mut().chain([&mut periodic]) {
+                still_open += usize::from(is_answered(client).await);
+            }
+            assert_eq!(still_open, idle_max);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connections_do_not_delay_a_shutdown() {
+        let port = Port::new(usize::MAX);
+        let mut pool = port.open_pool(2).await;
+        sleep(2 * HEADER_TIMEOUT).await;
+        pool[0].write_all(&REQUEST[..20]).await.unwrap();
+        sleep(SECOND).await;
+
+        let started = Instant::now();
+        port.stop.send_replace(true);
+        port.slots.all_free().await;
+
+        assert_eq!(started.elapsed(), Duration::ZERO);
     }
 }

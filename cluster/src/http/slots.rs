@@ -1,0 +1,141 @@
+//! How many HTTP connections may be open, and for how long one may be idle.
+//!
+//! A request that crosses the close of its connection gets no reply, and the client cannot retry it unless it is
+//! idempotent. The client or its proxy should therefore be the side that closes an idle connection. But idle
+//! connections must neither exhaust the memory nor keep a health check out.
+//!
+//! Every connection has [`HEADER_TIMEOUT`] for its next request. One that has served a request then *lingers* until
+//! [`IDLE_TIMEOUT`], unless others need its slot or its memory.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use hyper::rt::{Sleep, Timer};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{sleep_until, timeout};
+
+/// The time limit for the headers of a connection's first request, and the shortest idle timeout.
+pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// This outlasts the 60 s for which many proxies keep an idle connection.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+/// About the memory that an idle connection occupies.
+pub(super) const IDLE_CONNECTION_BYTES: usize = 32 << 10;
+
+/// The connection slots of a port.
+#[derive(Debug)]
+pub(super) struct Slots {
+    free: Arc<Semaphore>,
+    max: usize,
+    /// The lingering connections, starting with the longest idle. Dropping a sender closes its connection.
+    lingering: Mutex<VecDeque<oneshot::Sender<()>>>,
+    lingering_max: usize,
+}
+
+impl Slots {
+    /// Lingering connections get a quarter of the `max` slots, and at most `lingering_bytes` of memory.
+    pub(super) fn new(max: usize, lingering_bytes: usize) -> Self {
+        let lingering_max = (max / 4).min(lingering_bytes / IDLE_CONNECTION_BYTES);
+        Self { free: Arc::new(Semaphore::new(max)), max, lingering: Mutex::default(), lingering_max }
+    }
+
+    /// Waits for the slot of a new connection.
+    pub(super) async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
+        if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
+            return Some(slot);
+        }
+
+        // Closing only one might free no slot, because its next request can arrive at the same moment.
+        self.lingering().clear();
+        Arc::clone(&self.free).acquire_owned().await.ok()
+    }
+
+    /// Waits until the last connection has closed.
+    pub(super) async fn all_free(&self) {
+        let _ = self.free.acquire_many(self.max as u32).await;
+    }
+
+    /// Adds a lingering connection, which stays one until it drops the receiver. The receiver resolves if the
+    /// connection has to close.
+    fn linger(&self) -> oneshot::Receiver<()> {
+        let (keeps_open, must_close) = oneshot::channel();
+        let mut lingering = self.lingering();
+
+        // A client may be waiting in `acquire`. With this check under the lock, a connection is either refused here or
+        // closed there.
+        if self.free.available_permits() == 0 {
+            return must_close;
+        }
+
+        // The longest idle gives way, so that abandoned connections cannot displace those of periodic clients.
+        lingering.retain(|other| !other.is_closed());
+        lingering.push_back(keeps_open);
+        if lingering.len() > self.lingering_max {
+            lingering.pop_front();
+        }
+        must_close
+    }
+
+    fn lingering(&self) -> MutexGuard<'_, VecDeque<oneshot::Sender<()>>> {
+        self.lingering.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The timer of one connection. Hyper has a single timeout for idling and for reading headers, which this timer extends
+/// while the connection lingers.
+#[derive(Clone, Debug)]
+pub(super) struct HeaderTimer {
+    slots: Arc<Slots>,
+    has_served: Arc<AtomicBool>,
+}
+
+impl HeaderTimer {
+    pub(super) fn new(slots: &Arc<Slots>) -> Self {
+        Self { slots: Arc::clone(slots), has_served: Arc::default() }
+    }
+
+    pub(super) fn note_request(&self) {
+        self.has_served.store(true, Relaxed);
+    }
+
+    pub(super) fn has_served(&self) -> bool {
+        self.has_served.load(Relaxed)
+    }
+}
+
+impl Timer for HeaderTimer {
+    fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
+        self.sleep_until(self.now() + duration)
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
+        let timer = self.clone();
+        let wait = async move {
+            sleep_until(deadline.into()).await;
+            if timer.has_served() {
+                let _ = timeout(IDLE_TIMEOUT.saturating_sub(HEADER_TIMEOUT), timer.slots.linger()).await;
+            }
+        };
+        Box::pin(HeaderWait(Box::pin(wait)))
+    }
+
+    fn now(&self) -> Instant {
+        tokio::time::Instant::now().into()
+    }
+}
+
+/// Gives a future the trait that hyper asks for.
+struct HeaderWait(Pin<Box<dyn Future<Output = ()> + Send + Sync>>);
+
+impl Future for HeaderWait {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        self.0.as_mut().poll(context)
+    }
+}
+
+impl Sleep for HeaderWait {}
