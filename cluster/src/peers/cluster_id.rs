@@ -9,6 +9,10 @@
 //!
 //! Nodes that start together can form two clusters if they miss each other at first. A new cluster therefore merges
 //! with another if two of their nodes have discovered each other.
+//!
+//! Nodes that return without their data can also form a second cluster, before the members that kept running reach
+//! them. Those members *reclaim* a new cluster if it consists only of their missing members, or of diskless seeds that
+//! have left. Such seeds leave whenever they shut down with `--forget-after`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,6 +52,12 @@ pub(super) struct ClusterId {
 
 fn name_hash(name: &str) -> u32 {
     Sha256::digest(name).first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes))
+}
+
+/// Stands for a seed that has left, in [`ClusterClaim::missing`]. No name has a space, so the receiver can tell the
+/// seed from a missing member, and a version without this rule ignores it.
+fn departed_seed_hash(name: &str) -> u32 {
+    name_hash(&format!("seed {name}"))
 }
 
 impl ClusterId {
@@ -110,15 +120,24 @@ impl ClusterId {
 impl<T: Transport> PeerManager<T> {
     /// The part of the `Hello` that identifies this node's cluster.
     pub(super) fn cluster_claim(&self, to: &str) -> ClusterClaim {
-        let missing = self.members.iter().filter(|name| **name != self.name && !self.connections.contains_key(*name));
         ClusterClaim {
             name: self.cluster.name.clone(),
             ids: self.cluster.ids.clone(),
             merge: self.cluster.is_invited(to),
-            missing: missing.take(MISSING_MAX).map(|name| name_hash(name)).collect(),
+            missing: self.missing_nodes(),
             has_found_you: self.discovery.has_found(to),
             is_new: self.is_new_cluster(),
         }
+    }
+
+    /// See [`ClusterClaim::missing`].
+    fn missing_nodes(&self) -> Vec<u32> {
+        let members = self.members.iter().filter(|name| **name != self.name && !self.connections.contains_key(*name));
+        let mut missing: Vec<_> = members.take(MISSING_MAX).map(|name| name_hash(name)).collect();
+
+        missing.extend(self.joiner.departed_seeds(&self.members).map(|name| departed_seed_hash(name)));
+        missing.truncate(MISSING_MAX);
+        missing
     }
 
     /// Decides whether a peer may connect.
@@ -173,9 +192,16 @@ impl<T: Transport> PeerManager<T> {
         }
     }
 
-    /// Whether this cluster has just formed, and consists only of members that the peer is missing.
+    /// Whether this cluster has just formed, and consists only of nodes that the peer is missing.
     fn is_reclaimed_by(&self, claim: &ClusterClaim) -> bool {
-        self.is_younger_than(RECLAIM_WINDOW) && self.members.iter().all(|name| claim.missing.contains(&name_hash(name)))
+        // A seed with a disk that has left and is empty was wiped on purpose. Its new writes would overwrite the keys of
+        // the old cluster.
+        let is_diskless = self.state_files.is_none();
+        let is_missing = |name: &Arc<str>| {
+            claim.missing.contains(&name_hash(name))
+                || (is_diskless && claim.missing.contains(&departed_seed_hash(name)))
+        };
+        self.is_younger_than(RECLAIM_WINDOW) && self.members.iter().all(is_missing)
     }
 
     fn is_new_cluster(&self) -> bool {

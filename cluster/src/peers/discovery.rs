@@ -65,7 +65,8 @@ enum Answer {
     #[default]
     Pending,
     Own,
-    /// `is_related` holds if the node is connected, has this node's cluster identity, or has discovered this node too.
+    /// `is_related` holds if the node is connected, has this node's cluster identity, has discovered this node too, or
+    /// is a former member in a new cluster.
     Node {
         name: Arc<str>,
         is_related: bool,
@@ -311,7 +312,10 @@ impl<T: Transport> PeerManager<T> {
         let answer = match result {
             Ok(hello) if hello.entry.name != self.name => {
                 let claim = hello.cluster.unwrap_or_default();
-                let is_related = claim.has_found_you || !claim.ids.is_disjoint(self.cluster.ids());
+                // Only a handshake lets a seed that has left decide whether its new cluster is reclaimed.
+                let has_left = self.joiner.departed_seeds(&self.members).any(|name| *name == hello.entry.name);
+                let may_be_reclaimed = has_left && claim.is_new && !claim.ids.is_empty();
+                let is_related = claim.has_found_you || !claim.ids.is_disjoint(self.cluster.ids()) || may_be_reclaimed;
                 Answer::Node { name: hello.entry.name, is_related }
             }
             Ok(hello) if hello.entry.born == self.address_book.own().born => Answer::Own,

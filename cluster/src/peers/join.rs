@@ -8,7 +8,7 @@
 //! candidate is a node that has [discovered](super::discovery) itself at an address of its seeds. This is unrelated to
 //! the election of the Redis primary.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::discovery::{Discovery, Survey};
 use super::seed_list::{DISCOVERY_TIMEOUT, SeedList};
 use crate::config::address::Target;
 use crate::protocol::{ControlMessage, OutsideSeeds};
-use crate::status::{CatchUp, ReplicaStatus};
+use crate::status::{CatchUp, Names, ReplicaStatus};
 use crate::transport::Disconnect;
 
 /// How long to wait for gossip after a join request.
@@ -92,6 +92,9 @@ impl Seed {
 #[derive(Debug)]
 pub(super) struct Joiner {
     seeds: BTreeMap<Arc<str>, Seed>,
+    /// The seeds that are or were members, starting with the latest to join. Unlike `seeds`, this keeps a discovered
+    /// node while it is down.
+    joined_seeds: VecDeque<Arc<str>>,
     /// See [`SeedList::bootstrap_after`].
     bootstrap_after: Option<Duration>,
     /// The first configured seed that has a name.
@@ -115,6 +118,7 @@ impl Joiner {
         let SeedList { nodes, hosts, bootstrap_after, has_several } = list;
         let mut joiner = Self {
             seeds: BTreeMap::new(),
+            joined_seeds: VecDeque::new(),
             bootstrap_after,
             first_seed: nodes.first().map(|seed| Arc::clone(&seed.name)),
             lists_several_seeds: has_several,
@@ -195,6 +199,11 @@ impl Joiner {
         self.seeds.keys()
     }
 
+    /// The seeds that this process has known as members, and that have left since.
+    pub(super) fn departed_seeds(&self, members: &Names) -> impl Iterator<Item = &Arc<str>> {
+        self.joined_seeds.iter().filter(|name| !members.contains(*name))
+    }
+
     pub(super) fn host(&self, name: &str) -> Option<Arc<str>> {
         self.seeds.get(name)?.host.clone()
     }
@@ -223,6 +232,11 @@ impl Joiner {
             seed.state = state_of(name);
             seed.was_tried |= seed.state != SeedState::Down;
             let is_member = replica.members.contains(name);
+            if is_member && !seed.was_member {
+                self.joined_seeds.retain(|other| other != name);
+                self.joined_seeds.push_front(Arc::clone(name));
+                self.joined_seeds.truncate(SEEDS_MAX);
+            }
             seed.was_member |= is_member;
             seed.has_left = seed.was_member && !is_member;
         }

@@ -132,7 +132,7 @@ pub struct ClusterClaim {
     pub ids: BTreeSet<u64>,
     /// An operator has asked the sender to add the receiver, whatever its cluster.
     pub merge: bool,
-    /// Hashes of the names of members that the sender is not connected to.
+    /// Hashes of the names of members that the sender is not connected to, and of its seeds that have left.
     pub missing: Vec<u32>,
     /// The receiver has answered at an address of one of the sender's seed hosts.
     #[serde(rename = "found")]

@@ -400,3 +400,76 @@ async fn departures_shrink_the_write_majority_but_crashes_do_not() {
         assert_eq!(outcome, expected, "{how:?}");
     }
 }
+
+/// Where a node keeps its data.
+#[derive(Clone, Copy, Debug)]
+enum Storage {
+    Memory,
+    Disk,
+}
+
+/// The two seeds `a` and `b`, by name and by address.
+const SEED_LISTS: [&str; 2] = ["a@one b@two", "one two"];
+
+/// Runs a cluster of four with the value 1. Its two seeds leave, and start a second cluster with the value 2 before the
+/// other members reach them. Returns the seeds, followed by those members.
+async fn restart_seeds_empty(site: &Site, list: &str, seeds: Storage, others: Storage) -> [Node; 4] {
+    site.publish("one", &[1]);
+    site.publish("two", &[2]);
+    let start = |name, port, storage| {
+        site.start_with(name, port, list, |config| {
+            config.evict_after = Some(10 * MINUTE);
+            if let Storage::Disk = storage {
+                config.disk = Disk::new(Some(site.folder.clone()));
+            }
+        })
+    };
+    let [a, b, c, d] = [start("a", 1, seeds), start("b", 2, seeds), start("c", 3, others), start("d", 4, others)];
+    one_cluster(&[&a, &b, &c, &d], &[]).await;
+    c.add(1).await;
+    one_cluster(&[&a, &b, &c, &d], &[1]).await;
+
+    for seed in [b, a] {
+        seed.supervisor.shut_down(Shutdown::Leave);
+        seed.handle.status().stopped().await.unwrap();
+        let _ = std::fs::remove_dir_all(site.folder.join(seed.handle.name()));
+    }
+    sleep(MINUTE).await;
+
+    site.network.partition([vec![key("a"), key("b")]].into_iter());
+    let [a, b] = [start("a", 1, seeds), start("b", 2, seeds)];
+    one_cluster(&[&a, &b], &[]).await;
+    a.add(2).await;
+    site.network.heal_all();
+    [a, b, c, d]
+}
+
+#[tokio::test(start_paused = true)]
+async fn diskless_seeds_that_have_left_rejoin_the_members_that_kept_running() {
+    for list in SEED_LISTS {
+        for others in [Storage::Memory, Storage::Disk] {
+            println!("seeds {list}, other members with {others:?}");
+            let site = Site::new("diskless-seeds");
+
+            let nodes = restart_seeds_empty(&site, list, Storage::Memory, others).await;
+
+            one_cluster(&nodes.each_ref(), &[1, 2]).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn seeds_with_wiped_disks_stay_apart_from_the_cluster_that_they_have_left() {
+    for list in SEED_LISTS {
+        for others in [Storage::Memory, Storage::Disk] {
+            println!("seeds {list}, other members with {others:?}");
+            let site = Site::new("wiped-seeds");
+
+            let [a, b, c, d] = restart_seeds_empty(&site, list, Storage::Disk, others).await;
+            sleep(2 * MINUTE).await;
+
+            one_cluster(&[&a, &b], &[2]).await;
+            one_cluster(&[&c, &d], &[1]).await;
+        }
+    }
+}
