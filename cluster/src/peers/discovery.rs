@@ -3,6 +3,10 @@
 //! Each host is resolved periodically, and each of its addresses is [probed](super::probe), unless a connection already
 //! identifies it. Lookups and probes run independently, so a slow one delays no other. The nodes that answer become
 //! seeds of the [joiner](super::join), and are dialed by name like any other.
+//!
+//! Some name servers, such as Consul's, answer with a random few of the addresses. While the answers keep changing, an
+//! address is therefore kept although the latest answer omits it. Otherwise a node would seldom find itself for long
+//! enough to start a cluster, and would decide without knowing most of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,6 +27,13 @@ use crate::transport::{Connection as _, Disconnect, Transport};
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while this node is waiting for an answer.
 const URGENT_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two lookups while clients wait for the join and the answers keep changing. It is below [`TICK`], so
+/// that each tick starts a lookup.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(125);
+/// An answer that has not changed for this long is taken to be complete. Partial answers often repeat once by chance.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// How long an address is kept after it was last listed, if the answers never settle.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(30);
 const HOSTS_MAX: usize = 256;
 /// Maximum number of addresses of all hosts together.
 const ADDRESSES_MAX: usize = 1_024;
@@ -54,9 +65,38 @@ impl Attempt {
 struct Host {
     attempt: Attempt,
     /// The result of the last successful lookup.
-    addresses: Vec<SocketAddr>,
+    addresses: BTreeSet<SocketAddr>,
+    /// When that result last changed, unless it has [settled](SETTLE_TIME) or a lookup has failed since.
+    changed_at: Option<Instant>,
     /// The outcome of the last lookup.
     outcome: Option<Result<(), Disconnect>>,
+}
+
+impl Host {
+    fn on_resolved(&mut self, result: Result<Vec<SocketAddr>, Disconnect>) {
+        self.attempt = Attempt::Ended(Instant::now());
+        let addresses = match result {
+            Ok(addresses) => BTreeSet::from_iter(addresses),
+            Err(why) => {
+                // During a DNS outage, the previous addresses are the best guess.
+                self.outcome = Some(Err(why));
+                self.changed_at = None;
+                return;
+            }
+        };
+
+        if addresses == self.addresses {
+            self.changed_at = self.changed_at.filter(|at| at.elapsed() < SETTLE_TIME);
+        } else {
+            self.changed_at = Some(Instant::now());
+        }
+        self.addresses = addresses;
+        self.outcome = Some(Ok(()));
+    }
+
+    fn is_changing(&self) -> bool {
+        self.changed_at.is_some()
+    }
 }
 
 /// What is at an address.
@@ -78,6 +118,14 @@ enum Answer {
 struct Address {
     attempt: Attempt,
     answer: Answer,
+    /// Since when the latest answers of all hosts omit the address.
+    omitted_since: Option<Instant>,
+}
+
+impl Address {
+    fn is_listed(&self) -> bool {
+        self.omitted_since.is_none()
+    }
 }
 
 /// The result of a task.
@@ -97,6 +145,10 @@ pub(super) struct Survey {
     pub(super) unanswered: usize,
     /// Since when one of the addresses has been this node's.
     pub(super) listed_since: Option<Instant>,
+    /// A latest answer has this node's address, so the node has not been withdrawn.
+    pub(super) is_listed: bool,
+    /// The answers of a host have not settled, so they may be partial.
+    pub(super) is_changing: bool,
 }
 
 /// See the [module](self).
@@ -162,9 +214,12 @@ impl Discovery {
         let mut survey = Survey { listed_since: self.listed_since, ..Survey::default() };
         for host in self.hosts.values() {
             survey.is_pending |= host.outcome.is_none();
+            survey.is_changing |= host.is_changing();
             survey.unanswered += usize::from(host.addresses.is_empty());
         }
-        for Address { answer, .. } in self.addresses.values() {
+        for address in self.addresses.values() {
+            let answer = &address.answer;
+            survey.is_listed |= *answer == Answer::Own && address.is_listed();
             survey.is_pending |= *answer == Answer::Pending;
             survey.is_refused |= matches!(answer, Answer::Failed(ProbeError::Refused(_)));
             survey.unanswered += usize::from(matches!(answer, Answer::Pending | Answer::Failed(_)));
@@ -193,15 +248,7 @@ impl Discovery {
 
     fn on_resolved(&mut self, name: &str, result: Result<Vec<SocketAddr>, Disconnect>) {
         let Some(host) = self.hosts.get_mut(name) else { return };
-        host.attempt = Attempt::Ended(Instant::now());
-        match result {
-            Ok(addresses) => {
-                host.addresses = addresses;
-                host.outcome = Some(Ok(()));
-            }
-            // During a DNS outage, the previous addresses are the best guess.
-            Err(why) => host.outcome = Some(Err(why)),
-        }
+        host.on_resolved(result);
 
         // An address that is still listed keeps its state.
         let mut previous = std::mem::take(&mut self.addresses);
@@ -212,34 +259,50 @@ impl Discovery {
             }
             let answer = if self.own.contains(at) { Answer::Own } else { Answer::Pending };
             let address = previous.remove(at).unwrap_or(Address { answer, ..Address::default() });
-            self.addresses.insert(*at, address);
+            self.addresses.insert(*at, Address { omitted_since: None, ..address });
+        }
+
+        if self.hosts.values().any(Host::is_changing) {
+            self.keep_omitted(previous);
         }
         self.summarize();
+    }
+
+    /// Keeps addresses that partial answers may have omitted by chance.
+    fn keep_omitted(&mut self, omitted: BTreeMap<SocketAddr, Address>) {
+        for (at, mut address) in omitted {
+            let since = *address.omitted_since.get_or_insert_with(Instant::now);
+            if since.elapsed() < LISTING_TIMEOUT && self.addresses.len() < ADDRESSES_MAX {
+                self.addresses.insert(at, address);
+            }
+        }
     }
 
     /// Returns whether the answer differs from the previous one.
     fn on_answer(&mut self, at: SocketAddr, answer: Answer) -> bool {
         let Some(address) = self.addresses.get_mut(&at) else { return false };
         let is_new = address.answer != answer;
-        *address = Address { attempt: Attempt::Ended(Instant::now()), answer };
+        address.attempt = Attempt::Ended(Instant::now());
+        address.answer = answer;
         self.summarize();
         is_new
     }
 
     /// Updates `listed_since` and `sole_node`.
     fn summarize(&mut self) {
-        let is_listed = self.addresses.values().any(|address| address.answer == Answer::Own);
-        if is_listed {
+        let has_own = self.addresses.values().any(|address| address.answer == Answer::Own);
+        if has_own {
             self.listed_since.get_or_insert_with(Instant::now);
         } else {
             self.listed_since = None;
         }
 
-        let found = self.nodes().next().map(|(name, _)| Arc::clone(name));
-        if self.addresses.len() > 1 {
-            self.sole_node = None;
-        } else if found.is_some() {
-            self.sole_node = found;
+        // A sole seed that has moved stays the sole one, although its previous address is kept for a while.
+        let listed: Vec<_> = self.addresses.values().filter(|address| address.is_listed()).take(2).collect();
+        match listed[..] {
+            [Address { answer: Answer::Node { name, .. }, .. }] => self.sole_node = Some(Arc::clone(name)),
+            [_, _] => self.sole_node = None,
+            _ => {}
         }
     }
 }
@@ -260,8 +323,14 @@ impl<T: Transport> PeerManager<T> {
     }
 
     fn start_lookups(&mut self, interval: Duration) {
+        let is_joining = self.wiring.status.joining().is_some();
+        let is_due = |host: &Host| {
+            let is_sampling = is_joining && host.is_changing();
+            host.attempt.is_due(if is_sampling { SAMPLE_INTERVAL } else { interval })
+        };
+
         let Discovery { hosts, tasks, .. } = &mut self.discovery;
-        for (name, host) in hosts.iter_mut().filter(|(_, host)| host.attempt.is_due(interval)) {
+        for (name, host) in hosts.iter_mut().filter(|(_, host)| is_due(host)) {
             host.attempt = Attempt::Started(Instant::now());
 
             let name = Arc::clone(name);

@@ -261,11 +261,22 @@ impl Joiner {
 
         // The three ways in which a node with seeds starts a cluster; see the module's header.
         let is_first = self.bootstrap_after.is_some_and(|after| self.started.elapsed() >= after);
-        let breaks_cycle = self.hops() == HOPS_MAX && self.names().all(|name| *name > self.me);
-        let is_lowest_candidate = self.survey.listed_since.is_some_and(|since| since.elapsed() >= DISCOVERY_TIMEOUT)
-            && self.seeds.iter().all(|(name, seed)| seed.state != SeedState::Candidate || *name > self.me)
-            && self.has_expected_members();
-        is_first || breaks_cycle || is_lowest_candidate
+        is_first || self.breaks_cycle() || self.is_lowest_candidate()
+    }
+
+    /// Whether this node has the lowest name among nodes that only wait for each other.
+    fn breaks_cycle(&self) -> bool {
+        // The first partial answers can look like a cycle, while later ones would show a member or a candidate.
+        let knows_seeds = !self.survey.is_changing || self.started.elapsed() >= DISCOVERY_TIMEOUT;
+        knows_seeds && self.hops() == HOPS_MAX && self.names().all(|name| *name > self.me)
+    }
+
+    fn is_lowest_candidate(&self) -> bool {
+        let has_waited = self.survey.listed_since.is_some_and(|since| since.elapsed() >= DISCOVERY_TIMEOUT);
+        let is_lowest = self.seeds.iter().all(|(name, seed)| seed.state != SeedState::Candidate || *name > self.me);
+
+        // A candidacy outlasts the listing. No member would find a withdrawn node, so its cluster would stay apart.
+        has_waited && self.survey.is_listed && is_lowest && self.has_expected_members()
     }
 
     /// A seed can be listed both by name and as a host, so the two counts are not added.

@@ -20,6 +20,7 @@ use crate::identity::Identity;
 use crate::protocol::{HELLO_BYTES_MAX, Hello, decode, encode};
 use crate::replica::Op;
 use crate::supervisor::Shutdown;
+use crate::test_support::log::Log;
 use crate::transport::memory::Network;
 use crate::transport::{CloseReason, Connection as _, Disconnect, Transport as _};
 
@@ -472,4 +473,114 @@ async fn seeds_with_wiped_disks_stay_apart_from_the_cluster_that_they_have_left(
             one_cluster(&[&c, &d], &[1]).await;
         }
     }
+}
+
+/// What a node logs when it starts a cluster.
+const STARTS_CLUSTER: &str = "so this node starts one";
+const SAMPLED_NODES: u16 = 10;
+
+/// Starts nodes at these ports. Each lookup returns a random `answer_size` of the ports 1 to [`SAMPLED_NODES`].
+fn start_with_partial_answers(site: &Site, ports: impl Iterator<Item = u16>, answer_size: usize) -> Vec<Node> {
+    // Each node has a host of its own, so that simultaneous lookups get independent answers.
+    let draw_answers = move |faults: &mut Faults| {
+        for node in 1..=SAMPLED_NODES {
+            let mut all: Vec<_> = (1..=SAMPLED_NODES).collect();
+            let answer = (0..answer_size).map(|_| all.swap_remove(faults.random(all.len() as u64 - 1) as usize));
+            let answer = answer.collect();
+            faults.records.insert(format!("peers{node}:7117"), answer);
+        }
+    };
+    draw_answers(&mut site.faults());
+
+    let faults = Arc::clone(&site.faults);
+    tokio::spawn(async move {
+        loop {
+            sleep(SECOND / 10).await;
+            draw_answers(&mut faults.lock().unwrap());
+        }
+    });
+    ports.map(|port| site.start(&format!("n{port}"), port, &format!("peers{port}"))).collect()
+}
+
+/// Runs a test on a fresh site for each of a few seeds, which fix the DNS answers.
+fn for_each_seed(test: impl AsyncFn(Site)) {
+    let runs = std::env::var("RUMORMILL_DISCOVERY_RUNS").map_or(3, |runs| runs.parse().unwrap());
+    for seed in 0..runs {
+        println!("seed {seed}");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        runtime.unwrap().block_on(async {
+            let site = Site::new("partial");
+            site.faults().random_state = seed;
+            test(site).await;
+        });
+    }
+}
+
+#[test]
+fn partial_dns_answers_start_one_cluster_about_as_soon_as_full_ones() {
+    for_each_seed(async |site| {
+        let started = Instant::now();
+
+        let nodes = start_with_partial_answers(&site, 1..=SAMPLED_NODES, 3);
+        join_all(nodes.iter().map(when_ready)).await;
+
+        // Full answers need 5 s. One of the 60 lookups in three times as long has a node's address almost surely.
+        let elapsed = started.elapsed();
+        println!("ready after {elapsed:?} of virtual time");
+        assert!(elapsed < 15 * SECOND);
+        one_cluster(&nodes.iter().collect::<Vec<_>>(), &[]).await;
+    });
+}
+
+#[test]
+fn partial_dns_answers_start_no_cluster_beside_a_member() {
+    for_each_seed(async |site| {
+        let log = Log::capture();
+        let member = site.start("z", SAMPLED_NODES, "");
+        member.add(1).await;
+
+        let nodes = start_with_partial_answers(&site, 1..SAMPLED_NODES, 3);
+
+        for (_, values) in join_all(nodes.iter().map(when_ready)).await {
+            assert_eq!(values, [1]);
+        }
+        assert_eq!(log.count(STARTS_CLUSTER), 0);
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_answers_that_look_like_a_cycle_start_no_cluster_beside_a_member() {
+    let site = Site::new("false-cycle");
+    let member = site.start("z", 3, "");
+    member.add(1).await;
+    site.publish("one", &[2]);
+    site.publish("two", &[1]);
+    let nodes = [site.start("a", 1, "one"), site.start("b", 2, "two")];
+
+    let list_member = async {
+        sleep(SECOND).await;
+        site.publish("two", &[3]);
+    };
+    let (ready, ()) = tokio::join!(join_all(nodes.iter().map(when_ready)), list_member);
+
+    assert!(ready.iter().all(|(_, values)| *values == [1]), "{ready:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_withdrawn_node_starts_no_cluster_and_hardly_delays_the_others() {
+    let site = Site::new("withdrawn");
+    site.publish("peers", &[1, 2]);
+    let withdrawn = site.start("a", 1, "peers");
+    let listed = site.start("b", 2, "peers");
+
+    // The lowest name is withdrawn a second before it would start the cluster, so the answers have not settled by then.
+    sleep(4 * SECOND).await;
+    site.publish("peers", &[2]);
+    sleep(2 * SECOND).await;
+    assert!(withdrawn.handle.status().readiness().is_err());
+
+    let started = Instant::now();
+    when_ready(&listed).await;
+    assert!(started.elapsed() < 3 * SECOND, "{:?} of virtual time", started.elapsed());
+    one_cluster(&[&withdrawn, &listed], &[]).await;
 }
