@@ -189,6 +189,9 @@ mod supervisor;
 mod metrics;
 
 #[cfg(feature = "http")]
+mod access;
+
+#[cfg(feature = "http")]
 mod http;
 
 #[cfg(feature = "redis")]

@@ -30,6 +30,8 @@ export!(
     tcp in transport,
     transport,
     #[cfg(feature = "http")]
+    access,
+    #[cfg(feature = "http")]
     http,
     #[cfg(feature = "metrics")]
     metrics,

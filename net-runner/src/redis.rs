@@ -5,8 +5,8 @@ use std::sync::Arc;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use rumormill_cluster::runner::Handle;
+use rumormill_cluster::runner::access::{self, tls};
 use rumormill_cluster::runner::ballot::Endpoint;
-use rumormill_cluster::runner::http::{access, tls};
 use rumormill_cluster::runner::redis::{RedisConfig, serve};
 use tokio::sync::watch;
 

@@ -8,7 +8,6 @@ mod buffers;
 mod cluster;
 mod entries;
 mod figures;
-mod files;
 mod history;
 mod import;
 mod import_key;
@@ -26,7 +25,6 @@ mod response;
 mod scan;
 pub mod server;
 mod slots;
-pub mod tls;
 mod usage;
 mod watch;
 
@@ -47,6 +45,8 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::access::open_files;
+pub use crate::access::tls;
 use crate::counts::Count;
 use crate::handle::Handle;
 use crate::identity::new_secret;
@@ -113,7 +113,7 @@ impl App {
             handle,
             config,
             history,
-            watch_permits: Arc::new(Semaphore::new(server::connections_max() / 2)),
+            watch_permits: Arc::new(Semaphore::new(open_files::http_connections_max() / 2)),
             scans: usage::Scans::default(),
             import_turn: Arc::default(),
             process_id: new_secret()[..8].into(),

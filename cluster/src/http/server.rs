@@ -24,29 +24,17 @@ use tokio_rustls::TlsAcceptor;
 
 use super::problem::Problem;
 use super::slots::{HEADER_TIMEOUT, HeaderTimer, Slots};
-use super::{App, Request, router, serve_request, tls};
+use super::{App, Request, router, serve_request};
+use crate::access::open_files;
+use crate::access::tls::{self, TLS_HANDSHAKE};
 use crate::counts::Count;
 use crate::transport::Stream;
 
-/// The connection limit, if the file descriptor limit allows it.
-const CONNECTIONS_MAX: usize = 4_096;
 /// How long a write to the client may block.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The size limit of a request's headers. It fits a Redis key and a field of 16 KiB each, in base64.
 const HEADER_BYTES_MAX: usize = 48 << 10;
-
-/// The connection limit: half of the file descriptor limit, leaving the rest for the disk and peers. Further clients
-/// wait.
-pub(crate) fn connections_max() -> usize {
-    (open_files_max() / 2).clamp(64, CONNECTIONS_MAX)
-}
-
-/// The file descriptor limit of this process.
-pub(crate) fn open_files_max() -> usize {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    limit.current.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX)
-}
 
 /// Serves clients until `stops` becomes true, and then finishes the requests in flight.
 #[inline(never)] // Every crate that awaits an `async fn` compiles its body. Behind `dyn`, only this one does.
@@ -59,7 +47,7 @@ pub fn serve(
 }
 
 async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, mut stops: watch::Receiver<bool>) {
-    let slots = Arc::new(Slots::new(connections_max(), app.buffer_bytes()));
+    let slots = Arc::new(Slots::new(open_files::http_connections_max(), app.buffer_bytes()));
     let router = TowerToHyperService::new(router(app.clone()));
     let connection_stops = stops.clone();
 
@@ -98,9 +86,6 @@ async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, 
 
     slots.all_free().await;
 }
-
-/// The first byte of a TLS handshake.
-pub(crate) const TLS_HANDSHAKE: u8 = 22;
 
 async fn serve_one<F: Future<Output = Response<Body>>>(
     stream: TcpStream,

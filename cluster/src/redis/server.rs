@@ -22,9 +22,9 @@ use super::pubsub::Hub;
 use super::sentinel;
 use super::stats::Stats;
 use super::table::commands;
+use crate::access::{open_files, tls};
 use crate::counts::Count;
 use crate::handle::Handle;
-use crate::http::{server as http, tls};
 use crate::memory::pool::Pool;
 use crate::transport;
 
@@ -43,7 +43,7 @@ impl Shared {
     }
 
     pub(super) fn with_pool(handle: Handle, config: RedisConfig, pool: Arc<Pool>) -> Self {
-        let files = http::open_files_max().saturating_sub(http::connections_max() + RESERVED_FILES);
+        let files = open_files::max().saturating_sub(open_files::http_connections_max() + RESERVED_FILES);
         Self {
             #[cfg(feature = "redis-scripts")]
             interpreter: config.runs_scripts.then(|| Box::new(super::scripts::Scripts::default()) as _),
@@ -84,7 +84,7 @@ async fn listen(
     let router = Router::new(Shared::new(handle, config));
     let Router { shared, permits, .. } = &*router;
     if shared.connections_max < CONNECTIONS_MAX {
-        let files = http::open_files_max();
+        let files = open_files::max();
         let clients = shared.connections_max;
         tracing::warn!(
             "the limit of {files} open files allows only {clients} Redis clients; raise `ulimit -n` to 14160 for \
@@ -164,12 +164,12 @@ async fn serve_tls(
     router: &Router,
     stops: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let mut first = [http::TLS_HANDSHAKE];
+    let mut first = [tls::TLS_HANDSHAKE];
     let peeked_bytes = timeout(CLIENT_TIMEOUT, stream.peek(&mut first)).await??;
     if peeked_bytes == 0 {
         return Ok(());
     }
-    if first != [http::TLS_HANDSHAKE] {
+    if first != [tls::TLS_HANDSHAKE] {
         stream.writable().await?;
         stream.try_write(b"-ERR this port requires TLS; use rediss:// or redis-cli --tls\r\n")?;
         // Unread input would reset the connection.

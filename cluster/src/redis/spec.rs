@@ -7,7 +7,7 @@ use super::commands::removal::Removal;
 use super::context::{Client, Context, Restrictions};
 use super::error::{Cause, Error, Result};
 use super::parser::Args;
-use crate::http::access::Role;
+use crate::access::Role;
 use Names::{All, First, KeyAndMembers, KeyAndPairs, NoKeys, Pairs, Two};
 
 /// Runs a command and appends its reply.

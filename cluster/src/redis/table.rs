@@ -21,7 +21,7 @@ use super::refusals::unknown_command;
 use super::spec::Class::{Connection, Grow, Open, Probe, Read, Script, Write};
 use super::spec::Names::{All, First, KeyAndMembers, KeyAndPairs, NoKeys, Pairs, Two};
 use super::spec::{Action, Class, Command, Group, Handler, Names, Sliced};
-use crate::http::access::Role;
+use crate::access::Role;
 
 /// The command table. `COMMAND` and the list in `docs/reference/redis.md` are derived from it. After a change, update that list:
 ///

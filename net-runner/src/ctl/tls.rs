@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use rumormill_cluster::runner::http::tls::normalize_pem;
+use rumormill_cluster::runner::access::tls::normalize_pem;
 use rumormill_cluster::runner::transport::tls::provider;
 
 /// Read once, because each request has its own connection.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::client::unknown_subcommand;
-use crate::http::access::Role;
+use crate::access::Role;
 use crate::redis::context::{Context, Keyword};
 use crate::redis::error::{Error, Result, quoted};
 use crate::redis::glob::Pattern;

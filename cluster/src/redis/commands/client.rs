@@ -1,7 +1,7 @@
 //! Commands that concern the connection itself.
 
 use super::monitoring::{kill_clients, list_clients};
-use crate::http::access::{Role, hash};
+use crate::access::{Role, hash};
 use crate::redis::context::{Context, DATABASES, Keyword, integer};
 use crate::redis::error::{Cause, Error, Result, quoted};
 use crate::redis::limits::CLIENT_NAME_BYTES_MAX;

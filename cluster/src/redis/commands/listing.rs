@@ -8,7 +8,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, Kind, View};
 
 use super::ranges::Copied;
-use crate::http::access::Role;
+use crate::access::Role;
 use crate::keyspace::scan::{ScanIndex, position_of};
 use crate::keyspace::type_name;
 use crate::redis::context::{Client, Context, DATABASES, Keyword, UnindexedKeys, integer};

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::http::access::Role;
+use crate::access::Role;
 use crate::redis::clients::{Activity, Profile};
 use crate::redis::context::{Context, Keyword, integer};
 use crate::redis::error::{Error, Result, quoted};

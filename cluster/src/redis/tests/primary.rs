@@ -11,10 +11,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Client, SOCKET_BYTES, START_US, Server, core_options, encode, first_node, key_of, start_node};
+use crate::access::Tokens;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::counts::Count;
-use crate::http::access::Tokens;
 use crate::protocol::ballot::{Endpoint, PrimaryMode};
 use crate::redis::context::{RedisConfig, Shared};
 use crate::redis::forward::Router;

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::{Client, Server};
-use crate::http::access::Tokens;
+use crate::access::Tokens;
 use crate::redis::context::RedisConfig;
 use crate::transport::memory::Network;
 

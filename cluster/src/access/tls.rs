@@ -10,6 +10,9 @@ use tokio::sync::watch;
 
 use super::files;
 
+/// The first byte of a TLS handshake.
+pub(crate) const TLS_HANDSHAKE: u8 = 22;
+
 /// The current TLS configuration.
 pub type InForce = watch::Receiver<Arc<ServerConfig>>;
 

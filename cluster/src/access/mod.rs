@@ -1,0 +1,12 @@
+//! What the HTTP API and the Redis front end share in order to admit clients: tokens, roles, TLS and the limit of open
+//! files. This module knows the requests of neither.
+
+mod files;
+pub(crate) mod open_files;
+pub mod tls;
+mod tokens;
+
+pub use tokens::{InForce, Tokens, follow};
+pub(crate) use tokens::{Role, hash, name};
+#[cfg(feature = "redis")]
+pub(crate) use tokens::{TOKEN_RECORD_BYTES, TokenHash};
