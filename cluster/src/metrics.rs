@@ -38,8 +38,30 @@ struct Series {
     value: u64,
 }
 
+/// The state of a node at one moment, apart from its [`Counts`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Snapshot {
+    pub name: String,
+    pub labels: BTreeMap<String, String>,
+    pub stats: Stats,
+    pub tables: Vec<Table>,
+    /// The keys of all databases.
+    pub keys: usize,
+    pub sizes: Sizes,
+    pub deletion: Deletion,
+    /// The connections to other nodes.
+    pub connections: usize,
+    pub departed_members: usize,
+    /// How long a local change has been unreplicated.
+    pub unreplicated_for: Duration,
+    pub is_healthy: bool,
+    pub clock_ahead_s: i64,
+}
+
+/// The metrics whose names or labels are known only at run time.
 #[derive(Debug)]
-struct Snapshot {
+struct Collected {
     node_labels: Vec<(String, String)>,
     core: Vec<(String, u64)>,
     runner: Vec<Series>,
@@ -139,69 +161,74 @@ pub async fn render(handle: &Handle) -> Result<String, OpError> {
         .await?;
     let connections = handle.connections().await?.len();
     let health = handle.health().await;
-    let unreplicated = handle.status().replica().unreplicated_since.map_or(Duration::ZERO, |since| since.elapsed());
-    let departed = handle.status().peers().departed.len();
+    let unreplicated_for = handle.status().replica().unreplicated_since.map_or(Duration::ZERO, |since| since.elapsed());
+    let departed_members = handle.status().peers().departed.len();
     let labels = handle.status().process().labels.clone();
 
-    let text = encode(
-        (&stats, tables, keys.iter().sum(), sizes, deletion),
-        (connections, departed, unreplicated),
-        (health.is_ok(), health.clock_ahead_s),
-        (handle.name(), &labels),
-        handle.counts(),
-    );
-    text.map_err(|_| OpError::Unanswered)
+    let snapshot = Snapshot {
+        name: handle.name().to_owned(),
+        labels,
+        stats,
+        tables,
+        keys: keys.iter().sum(),
+        sizes,
+        deletion,
+        connections,
+        departed_members,
+        unreplicated_for,
+        is_healthy: health.is_ok(),
+        clock_ahead_s: health.clock_ahead_s,
+    };
+    encode(snapshot, handle.counts()).map_err(|_| OpError::Unanswered)
 }
 
 /// Renders all metrics.
 ///
 /// # Errors
 /// None in practice, since writing to a `String` cannot fail.
-pub fn encode(
-    (stats, tables, keys, sizes, deletion): (&Stats, Vec<Table>, usize, Sizes, Deletion),
-    (connections, departed, unreplicated): (usize, usize, Duration),
-    (is_healthy, clock_ahead_s): (bool, i64),
-    (name, labels): (&str, &BTreeMap<String, String>),
-    counts: &Counts,
-) -> Result<String, fmt::Error> {
-    let core = serde_json::to_value(stats).map_err(|_| fmt::Error)?;
+pub fn encode(snapshot: Snapshot, counts: &Counts) -> Result<String, fmt::Error> {
+    let core = serde_json::to_value(snapshot.stats).map_err(|_| fmt::Error)?;
     let core = core.as_object().into_iter().flatten();
     let core = core.filter_map(|(name, count)| Some((name.clone(), count.as_u64()?))).collect();
 
     let gauges = [
-        ("links", "Connections to other nodes", connections as i64),
-        ("departed_members", "Members that have shut down cleanly and will be evicted", departed as i64),
-        ("healthy", "1 if /health returns 200", i64::from(is_healthy)),
+        ("links", "Connections to other nodes", snapshot.connections as i64),
+        (
+            "departed_members",
+            "Members that have shut down cleanly and will be evicted",
+            snapshot.departed_members as i64,
+        ),
+        ("healthy", "1 if /health returns 200", i64::from(snapshot.is_healthy)),
         (
             "clock_ahead_seconds",
             "How far the local clock is ahead of most members, negative if behind; 0 within a minute",
-            clock_ahead_s,
+            snapshot.clock_ahead_s,
         ),
         (
             "unshared_seconds",
             "How long a local change has been unreplicated; 0 if there is none",
-            unreplicated.as_secs() as i64,
+            snapshot.unreplicated_for.as_secs() as i64,
         ),
         ("redis_clients", "Open connections of Redis clients", counts.redis_clients() as i64),
         ("redis_is_primary", "1 if this node is the Redis primary", counts.is_primary().into()),
         ("redis_has_primary", "1 if this node is or reaches the Redis primary", counts.has_primary().into()),
-        ("keys", "Number of keys in all databases, as DBSIZE counts them", keys as i64),
-        ("named_counters", "Number of named counters", sizes.counters as i64),
-        ("named_sets", "Number of named sets", sizes.sets as i64),
-        ("expiring_keys", "Number of keys with a TTL", sizes.expiring as i64),
+        ("keys", "Number of keys in all databases, as DBSIZE counts them", snapshot.keys as i64),
+        ("named_counters", "Number of named counters", snapshot.sizes.counters as i64),
+        ("named_sets", "Number of named sets", snapshot.sizes.sets as i64),
+        ("expiring_keys", "Number of keys with a TTL", snapshot.sizes.expiring as i64),
     ];
 
     let mut registry = Registry::with_prefix("rumormill");
-    deletion.register(&mut registry);
+    snapshot.deletion.register(&mut registry);
     let refusals = Family::<[(&str, &str); 1], Counter>::default();
     for (command, count) in counts.refusals() {
         refusals.get_or_create(&[("command", command)]).inc_by(count);
     }
     registry.register("redis_refusals", "Redis commands that are not supported, or need an option", refusals);
 
-    let node_labels = info(name, labels);
+    let node_labels = info(&snapshot.name, &snapshot.labels);
     let runner = counts.all().map(|((metric, label), value)| Series { metric, label, value }).collect();
-    registry.register_collector(Box::new(Snapshot { node_labels, core, runner, gauges, tables }));
+    registry.register_collector(Box::new(Collected { node_labels, core, runner, gauges, tables: snapshot.tables }));
 
     let mut text = String::new();
     encode_text(&mut text, &registry)?;
@@ -262,7 +289,7 @@ fn help(metric: &str) -> &'static str {
     }
 }
 
-impl prometheus_client::collector::Collector for Snapshot {
+impl prometheus_client::collector::Collector for Collected {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         for (name, help, value) in self.gauges {
             let gauge = ConstGauge::new(value);
@@ -332,20 +359,22 @@ mod tests {
         let stats = Stats { lines: 7, members: 5, ..Stats::default() };
         let labels = [("a.b", "x\"\n\\} 1"), ("a/b", "another"), ("ä", "é")];
         let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let text = encode(
-            (
-                &stats,
-                vec![Table { name: "store_keys", free: 9, size: 10 }],
-                6,
-                Sizes { counters: 1, sets: 2, expiring: 3 },
-                Deletion { evicts_keys: true, ..Deletion::default() },
-            ),
-            (4, 0, Duration::from_secs(7)),
-            (true, 0),
-            ("n1", &labels),
-            &counts,
-        )
-        .unwrap();
+        let snapshot = Snapshot {
+            name: "n1".into(),
+            labels,
+            stats,
+            tables: vec![Table { name: "store_keys", free: 9, size: 10 }],
+            keys: 6,
+            sizes: Sizes { counters: 1, sets: 2, expiring: 3 },
+            deletion: Deletion { evicts_keys: true, ..Deletion::default() },
+            connections: 4,
+            unreplicated_for: Duration::from_secs(7),
+            is_healthy: true,
+            ..Snapshot::default()
+        };
+
+        let text = encode(snapshot, &counts).unwrap();
+
         for line in [
             "rumormill_links 4",
             "rumormill_redis_refusals_total{command=\"eval\"} 2",

@@ -312,20 +312,16 @@ fn start_log(options: &ServiceOptions) -> Log {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use rumormill_cluster::runner::Sizes;
-    use rumormill_cluster::runner::metrics::{Deletion, Table, encode};
-    use rumormill_core::Stats;
+    use rumormill_cluster::runner::metrics::{Snapshot, Table, encode};
 
     use super::*;
 
     #[test]
     fn alert_rules_use_only_existing_metrics() {
-        let tables = vec![Table { name: "store_keys", free: 9, size: 10 }];
-        let state = (&Stats::default(), tables, 0, Sizes::default(), Deletion::default());
-        let text =
-            encode(state, (4, 0, Duration::ZERO), (true, 0), ("n1", &BTreeMap::new()), &Counts::default()).unwrap();
+        let mut snapshot = Snapshot::default();
+        snapshot.tables.push(Table { name: "store_keys", free: 9, size: 10 });
+        let text = encode(snapshot, &Counts::default()).unwrap();
+
         let rules = include_str!("../alerts.yml").split(|one: char| !one.is_ascii_alphanumeric() && one != '_');
         let asked: Vec<_> = rules.filter(|word| word.starts_with("rumormill_")).collect();
         assert!(asked.len() > 5);
