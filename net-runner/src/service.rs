@@ -1,5 +1,6 @@
 //! Starts the service, handles its signals, and shuts it down in order.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -21,8 +22,10 @@ use rumormill_cluster::runner::{Config, Handle, NotReady, Shutdown, Supervisor, 
 use rumormill_core::FEATURE_LEVEL_MAX;
 use rumormill_core::storage::Heap;
 use sd_notify::NotifyState;
+use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::{interval, sleep, timeout};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -31,6 +34,7 @@ use tracing_subscriber::{Layer as _, fmt};
 
 use crate::failure::Failure;
 use crate::options::{LogFormat, ServiceOptions};
+use crate::redis::RedisListener;
 use crate::socket::Socket;
 
 /// The signal for exceeding `ulimit -f` on Linux, except on MIPS.
@@ -70,59 +74,19 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
 
     let options = &options.with_home_expanded().map_err(Failure::Options)?;
     let (secrets, identity) = watch::channel(identity(options).map_err(Failure::Options)?);
-    let tokens = match &options.tokens_file {
-        Some(path) => Some(access::follow(path.clone()).await.map_err(Failure::Options)?),
-        None => None,
-    };
-    let tls = match options.tls().map_err(Failure::Options)? {
-        Some((chain, key)) => {
-            Some(tls::follow(chain, key).await.map_err(|why| Failure::Options(format!("--tls-cert-file {why}")))?)
-        }
-        None => None,
-    };
+    let client_access = ClientAccess::load(options).await?;
 
     // All ports are bound before the data is loaded, so that an address in use fails early.
+    let ClientAccess { tokens, tls } = &client_access;
     let redis = options.redis.bind(tokens.as_ref(), tls.as_ref(), options.cluster_name.clone()).await?;
     // This validates the core's options, with error messages that name the flags.
     drop(options.core.node::<Heap>().map_err(Failure::Options)?);
-    let counts = Arc::new(Counts::default());
-    let message_bytes = options.core.config().max_message_bytes;
     let labels = labels(&options.label).map_err(|why| Failure::Options(format!("--label {why}")))?;
-    let quic = Quic::bind(identity.borrow().own(), options.listen(), message_bytes, Arc::clone(&counts));
-    let quic = quic.map_err(|why| format!("--listen {}: {why}", list(options.listen())))?;
+    let counts = Arc::new(Counts::default());
+    let Listeners { quic, http, socket } = Listeners::bind(options, &identity, &counts).await?;
     let peer_addresses = quic.listens_at();
-    let http = match options.http() {
-        Some(address) => Some(tcp::listen(address, false).map_err(|why| format!("--http {address}: {why}"))?),
-        None => None,
-    };
-    let socket = match &options.socket {
-        Some(path) => Some(Socket::bind(path).await.map_err(|why| format!("--socket {}: {why}", path.display()))?),
-        None => None,
-    };
 
-    let (mut core, negotiate_text_limit) = options.core.of_node_that_asks();
-    core.feature_level = options.core.feature_level().unwrap_or(FEATURE_LEVEL_MAX);
-    let config = Config {
-        memory: core.limits.as_mut().map(|limits| Memory::derive(options.memory(), limits)),
-        eviction: options.eviction,
-        disk: Disk::new(options.data_path.clone()),
-        cluster_name: options.cluster_name.clone(),
-        seeds: options.join.clone(),
-        advertise: options.advertise().to_vec(),
-        labels,
-        expected_members: options.expect_members,
-        evict_after: options.forget_after,
-        hand_over_timeout: options.hand_over_seconds,
-        negotiate_text_limit,
-        is_standalone: options.is_standalone(),
-        form: options.form.into(),
-        primary_mode: options.redis.primary.mode(),
-        redis_endpoint: redis.as_ref().and_then(|redis| redis.endpoint.clone()),
-        counts,
-        allocated_bytes: rumormill_cluster::runner::memory::allocated_bytes,
-        ..Config::new(&options.name, core)
-    };
-
+    let config = node_config(options, labels, redis.as_ref(), counts);
     let node = config.recover().and_then(|recovered| Supervisor::start_on_quic(recovered, identity, quic));
     let node = node.map_err(|why| why.to_string())?;
     log_surprises(options);
@@ -131,36 +95,12 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
     let failed = async || handle.status().stopped().await.err().unwrap_or(Error::Stopped).to_string().into();
 
     let (stop, stops) = watch::channel(false);
-    let line_bytes = options.core.max_line_bytes();
-    let socket = socket.map(|socket| tokio::spawn(socket.serve(handle.clone(), line_bytes)));
+    let socket = socket.map(|socket| tokio::spawn(socket.serve(handle.clone(), options.core.max_line_bytes())));
     let redis = redis.map(|redis| tokio::spawn(redis.serve(handle.clone(), stops.clone())));
-    let http_server = http.map(|listener| {
-        let address = listener.local_addr().ok();
-        let is_local = address.is_some_and(|address| address.ip().is_loopback());
-        if !is_local && tokens.is_none() {
-            tracing::warn!(
-                "--http is not a loopback address and there is no --tokens-file: anyone who reaches it has full access"
-            );
-        }
-        let shown = address.map(|address| address.to_string()).unwrap_or_default();
-        let scheme = if tls.is_some() { "https" } else { "http" };
-        let peers = if peer_addresses.is_empty() {
-            String::new()
-        } else {
-            format!("to nodes at {} and ", list(&peer_addresses))
-        };
-        tracing::info!("{} listens {peers}to clients at {scheme}://{shown}", options.name);
-
-        let config = HttpConfig {
-            is_local,
-            host_names: options.http_name.clone(),
-            tokens,
-            options: options.in_force.as_slice().into(),
-            body_bytes: line_bytes,
-        };
-        let app = App::new(handle.clone(), config);
-        tokio::spawn(server::serve((listener, tls), app, stops))
-    });
+    if let Some(listener) = &http {
+        log_http_address(options, listener, &client_access, &peer_addresses);
+    }
+    let http_server = http.map(|listener| start_http(options, listener, client_access, handle, stops));
     tokio::spawn(notify_systemd(handle.clone()));
 
     let why = tokio::select! {
@@ -198,6 +138,123 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         Ok(()) | Err(Error::Unconfirmed { .. } | Error::LeaveRefused(_)) => Ok(()),
         Err(error) => Err(error.to_string().into()),
     }
+}
+
+/// The tokens and the certificate for clients. Both follow their files.
+struct ClientAccess {
+    tokens: Option<access::InForce>,
+    tls: Option<tls::InForce>,
+}
+
+impl ClientAccess {
+    async fn load(options: &ServiceOptions) -> Result<Self, Failure> {
+        let tokens = match &options.tokens_file {
+            Some(path) => Some(access::follow(path.clone()).await.map_err(Failure::Options)?),
+            None => None,
+        };
+        let tls = match options.tls().map_err(Failure::Options)? {
+            Some((chain, key)) => {
+                Some(tls::follow(chain, key).await.map_err(|why| Failure::Options(format!("--tls-cert-file {why}")))?)
+            }
+            None => None,
+        };
+        Ok(Self { tokens, tls })
+    }
+}
+
+/// The node's ports and sockets apart from those for Redis, before any is served.
+struct Listeners {
+    quic: Quic,
+    http: Option<TcpListener>,
+    socket: Option<Socket>,
+}
+
+impl Listeners {
+    async fn bind(
+        options: &ServiceOptions,
+        identity: &watch::Receiver<Identity>,
+        counts: &Arc<Counts>,
+    ) -> Result<Self, Failure> {
+        let message_bytes = options.core.config().max_message_bytes;
+        let quic = Quic::bind(identity.borrow().own(), options.listen(), message_bytes, Arc::clone(counts));
+        let quic = quic.map_err(|why| format!("--listen {}: {why}", list(options.listen())))?;
+
+        let http = match options.http() {
+            Some(address) => Some(tcp::listen(address, false).map_err(|why| format!("--http {address}: {why}"))?),
+            None => None,
+        };
+        let socket = match &options.socket {
+            Some(path) => Some(Socket::bind(path).await.map_err(|why| format!("--socket {}: {why}", path.display()))?),
+            None => None,
+        };
+        Ok(Self { quic, http, socket })
+    }
+}
+
+fn node_config(
+    options: &ServiceOptions,
+    labels: BTreeMap<String, String>,
+    redis: Option<&RedisListener>,
+    counts: Arc<Counts>,
+) -> Config {
+    let (mut core, negotiate_text_limit) = options.core.of_node_that_asks();
+    core.feature_level = options.core.feature_level().unwrap_or(FEATURE_LEVEL_MAX);
+    Config {
+        memory: core.limits.as_mut().map(|limits| Memory::derive(options.memory(), limits)),
+        eviction: options.eviction,
+        disk: Disk::new(options.data_path.clone()),
+        cluster_name: options.cluster_name.clone(),
+        seeds: options.join.clone(),
+        advertise: options.advertise().to_vec(),
+        labels,
+        expected_members: options.expect_members,
+        evict_after: options.forget_after,
+        hand_over_timeout: options.hand_over_seconds,
+        negotiate_text_limit,
+        is_standalone: options.is_standalone(),
+        form: options.form.into(),
+        primary_mode: options.redis.primary.mode(),
+        redis_endpoint: redis.and_then(|redis| redis.endpoint.clone()),
+        counts,
+        allocated_bytes: rumormill_cluster::runner::memory::allocated_bytes,
+        ..Config::new(&options.name, core)
+    }
+}
+
+fn is_loopback(listener: &TcpListener) -> bool {
+    listener.local_addr().is_ok_and(|address| address.ip().is_loopback())
+}
+
+fn log_http_address(options: &ServiceOptions, listener: &TcpListener, access: &ClientAccess, peers: &[SocketAddr]) {
+    if !is_loopback(listener) && access.tokens.is_none() {
+        tracing::warn!(
+            "--http is not a loopback address and there is no --tokens-file: anyone who reaches it has full access"
+        );
+    }
+
+    let address = listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
+    let scheme = if access.tls.is_some() { "https" } else { "http" };
+    let peers = if peers.is_empty() { String::new() } else { format!("to nodes at {} and ", list(peers)) };
+    tracing::info!("{} listens {peers}to clients at {scheme}://{address}", options.name);
+}
+
+/// Serves HTTP clients until `stops` becomes true.
+fn start_http(
+    options: &ServiceOptions,
+    listener: TcpListener,
+    ClientAccess { tokens, tls }: ClientAccess,
+    handle: &Handle,
+    stops: watch::Receiver<bool>,
+) -> JoinHandle<()> {
+    let config = HttpConfig {
+        is_local: is_loopback(&listener),
+        host_names: options.http_name.clone(),
+        tokens,
+        options: options.in_force.as_slice().into(),
+        body_bytes: options.core.max_line_bytes(),
+    };
+    let app = App::new(handle.clone(), config);
+    tokio::spawn(server::serve((listener, tls), app, stops))
 }
 
 /// A standalone node never uses its key, so any secret will do.
