@@ -41,6 +41,9 @@
 //! # }
 //! ```
 //!
+//! A passphrase, as in this example, cannot be rotated: an attempt splits the cluster. A random secret of 64
+//! hexadecimal digits can; see [`Builder::secret`].
+//!
 //! In production, the options usually come from the environment: see [`Node::from_env`]. A cluster can also include
 //! standalone `rumormill-net` nodes, which see the same data. `examples/` has seven axum services: a rate limiter,
 //! service discovery, feature flags, work sharded by key, a search index, orders that survive a crash, and a graceful
@@ -92,7 +95,7 @@
 //!
 //! The default memory budget of 1 GiB ([`Builder::max_memory`]) is enough for a million keys with 200-byte values. A
 //! value may have 64 KiB of JSON. If members have different limits for the size of a value, the lowest applies to the
-//! whole cluster. Version 0.1.0 has a lower default.
+//! whole cluster.
 //!
 //! A full node rejects writes, unless it is a cache with an [eviction policy](Builder::eviction).
 //!

@@ -150,6 +150,13 @@ impl Builder {
     }
 
     /// The secret that all members share: at least 20 unguessable bytes.
+    ///
+    /// Prefer 64 random hexadecimal digits, as from `openssl rand -hex 32`. You can list several such secrets, one per
+    /// line: a node uses the first and accepts all. To rotate one, restart all nodes after each of these steps: append
+    /// the new secret, move it to the top, and remove the old one.
+    ///
+    /// Any other text is a single secret as a whole, so a passphrase cannot be rotated. Adding a line changes the
+    /// secret, and splits the cluster until all nodes have the same text.
     pub fn secret(self, secret: impl Into<String>) -> Self {
         self.set("SECRET", secret.into())
     }
