@@ -549,16 +549,21 @@ mod tests {
 
     #[test]
     fn the_help_is_grouped_and_states_the_defaults_in_force() {
-        let (short, long) = (command().render_help().to_string(), command().render_long_help().to_string());
+        let short = command().render_help().to_string();
+        let long = command().render_long_help().to_string();
         let headings: Vec<_> = long.lines().filter(|line| line.ends_with(':') && !line.starts_with(' ')).collect();
-        assert_eq!((headings[1], headings[headings.len() - 2]), ("Node:", &*format!("{}:", RARE[1])), "{headings:?}");
+        assert_eq!(headings[1], "Node:", "{headings:?}");
+        assert_eq!(headings[headings.len() - 2], format!("{}:", RARE[1]), "{headings:?}");
+
         let (before, maelstrom) = long.split_once(RARE[1]).unwrap();
         for part in ["--workload", "--socket", "--max-values", "--max-set-text-bytes", "--max-payload-bytes", "unnamed"]
         {
             assert!(maelstrom.contains(part) && !before.contains(part) && !short.contains(part), "{part}");
         }
+
         let command = command();
         assert!(command.get_arguments().all(|arg| arg.get_help_heading().is_some()));
+
         let matches = command.clone().get_matches_from(["x", "--name", "n1"]);
         let (core, _) = ServiceOptions::from_arg_matches(&matches).unwrap().core.of_node_that_asks();
         let limits = core.limits.unwrap();
@@ -574,12 +579,17 @@ mod tests {
             let args = ["x", "--name", "n1"].iter().chain(more);
             command().try_get_matches_from(args).and_then(|found| ServiceOptions::from_arg_matches(&found))
         };
+
         let listen =
             read(&["--listen", "127.0.0.1:5, [::1]:5", "--log", "INFO", "--form", "Json", "--http", "OFF"]).unwrap();
-        assert_eq!((listen.listen.len(), listen.form, listen.http()), (2, Form::Json, None));
+        assert_eq!(listen.listen.len(), 2);
+        assert_eq!(listen.form, Form::Json);
+        assert_eq!(listen.http(), None);
+
         let join = read(&["--join", "n2@a, n3@b", "--http-name", "a.example, B.example."]).unwrap();
         assert_eq!(join.join[1], seed("n3@b").unwrap());
         assert_eq!(join.http_name, ["a.example", "B.example"]);
+
         for name in ["https://a.example", "a.example:443", "a.example/", "*.example", ""] {
             assert!(read(&["--http-name", name]).unwrap_err().to_string().contains("without https://"), "{name}");
         }
@@ -605,10 +615,15 @@ mod tests {
             let config = OsString::from(format!("--config={}", path.display()));
             [OsString::from("x"), config].into_iter().chain(more.iter().map(OsString::from)).collect::<Vec<_>>()
         };
+
         let options = ServiceOptions::read(&args(&["--fanout", "4"]));
-        assert_eq!((&*options.name, options.core.config().fanout, options.core.limits().keys), ("n7", 4, 9));
-        assert_eq!((options.core.config().strategy, options.core.config().gossip_interval_ms), (Strategy::Relay, None));
+        assert_eq!(options.name, "n7");
+        assert_eq!(options.core.config().fanout, 4);
+        assert_eq!(options.core.limits().keys, 9);
+        assert_eq!(options.core.config().strategy, Strategy::Relay);
+        assert_eq!(options.core.config().gossip_interval_ms, None);
         assert_eq!(options.join, ["n1@a", "n2@b:5"].map(|text| seed(text).unwrap()));
+
         for (text, part) in [("nme = 'a'", "unknown option nme"), ("name = 1.5", "name must be"), ("name", "expected")]
         {
             std::fs::write(&path, text).unwrap();

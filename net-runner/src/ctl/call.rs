@@ -435,6 +435,7 @@ mod tests {
                 stream.write_all(format!("HTTP/1.1 {response}").as_bytes()).await.unwrap();
                 stream
             };
+
             let (_still_open, ended) = tokio::join!(serve, node.follow("/keys?watch", "", |_| Ok(())));
             assert!(if is_final { ended.is_err() } else { matches!(ended, Ok(Some(_))) }, "{response}: {ended:?}");
         }
@@ -457,6 +458,8 @@ mod tests {
                 stream.write_all(format!("HTTP/1.1 {response}").as_bytes()).await.unwrap();
             }
         });
+
+        // The write gets the first response. The read retries through all the others.
         let node = Node::new(&address).with_busy_timeout(PAGE_TIMEOUT);
         assert!(node.add("/counter", "").await.is_err());
         assert_eq!(node.json("/counter").await, Ok(7.into()));

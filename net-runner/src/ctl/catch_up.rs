@@ -92,9 +92,12 @@ mod tests {
 
     #[test]
     fn only_missing_data_counts_as_behind_for_any_version() {
-        let (ok, joining) = (json!({"status": "ok"}), json!({"status": "joining", "detail": "why"}));
+        let ok = json!({"status": "ok"});
+        let joining = json!({"status": "joining", "detail": "why"});
         let behind = "the node does not hold all that the other members hold yet";
-        let (no_data, caveat) = (|| State::Behind("why".into()), || State::CaughtUp(Some("why".into())));
+        let no_data = || State::Behind("why".into());
+        let caveat = || State::CaughtUp(Some("why".into()));
+
         for (health, ready, expected) in [
             (&ok, json!({"status": "ok", "detail": "why", "caught_up": true}), State::CaughtUp(None)),
             (&ok, json!({"status": "no", "detail": "why", "caught_up": true}), caveat()),

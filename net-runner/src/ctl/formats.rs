@@ -414,10 +414,20 @@ mod tests {
         warnings: Vec<String>,
     }
 
-    fn parse(bytes: &[u8], verifies: bool) -> Result<Parsed, String> {
+    fn parse(bytes: &[u8]) -> Result<Parsed, String> {
+        parse_with(bytes, Verification::On)
+    }
+
+    #[derive(PartialEq)]
+    enum Verification {
+        On,
+        Off,
+    }
+
+    fn parse_with(bytes: &[u8], verification: Verification) -> Result<Parsed, String> {
         let mut input = Spool::default();
         input.write_all(bytes).unwrap();
-        let backup = Backup::open(input, verifies)?;
+        let backup = Backup::open(input, verification == Verification::On)?;
         let entries: Vec<_> = backup.entries().map(Result::unwrap).collect();
         assert_eq!(entries.len(), backup.len);
         Ok(Parsed { entries, warnings: backup.warning.into_iter().collect() })
@@ -431,27 +441,30 @@ mod tests {
 
     #[test]
     fn a_truncated_or_incomplete_export_is_rejected() {
-        assert!(parse(EXPORT.as_bytes(), true).unwrap().warnings.is_empty());
+        assert!(parse(EXPORT.as_bytes()).unwrap().warnings.is_empty());
         for end in 0..EXPORT.len() {
-            assert!(parse(&EXPORT.as_bytes()[..end], true).is_err(), "{end}");
+            assert!(parse(&EXPORT.as_bytes()[..end]).is_err(), "{end}");
         }
+
         for line in EXPORT.lines() {
             let edited = EXPORT.replace(line, "");
-            assert!(parse(edited.as_bytes(), true).unwrap_err().contains("--no-verify"), "{line}");
-            assert_eq!(parse(edited.as_bytes(), false).unwrap().entries.len(), 2);
+            assert!(parse(edited.as_bytes()).unwrap_err().contains("--no-verify"), "{line}");
+            assert_eq!(parse_with(edited.as_bytes(), Verification::Off).unwrap().entries.len(), 2);
         }
-        assert_eq!(parse(format!("{EXPORT}\n{EXPORT}").as_bytes(), true).unwrap().entries.len(), 6);
-        assert!(parse(br#"{"key":"a","value":1}"#, true).unwrap().warnings[0].contains("cannot be checked"));
+
+        // Exports may be concatenated, and a file without markers is accepted with a warning.
+        assert_eq!(parse(format!("{EXPORT}\n{EXPORT}").as_bytes()).unwrap().entries.len(), 6);
+        assert!(parse(br#"{"key":"a","value":1}"#).unwrap().warnings[0].contains("cannot be checked"));
     }
 
     #[test]
     fn utf_16_is_read_in_both_byte_orders_with_or_without_a_mark() {
-        let expected = parse(EXPORT.as_bytes(), true).unwrap().entries;
+        let expected = parse(EXPORT.as_bytes()).unwrap().entries;
         for text in [EXPORT.to_owned(), format!("\u{feff}{}\r\n", EXPORT.replace('\n', "\r\n"))] {
             for order in [u16::to_le_bytes, u16::to_be_bytes] {
                 let bytes: Vec<_> = text.encode_utf16().flat_map(order).collect();
-                assert_eq!(parse(&bytes, true).unwrap().entries, expected);
-                assert!(parse(&bytes[..bytes.len() - 1], true).unwrap_err().contains("UTF-16"));
+                assert_eq!(parse(&bytes).unwrap().entries, expected);
+                assert!(parse(&bytes[..bytes.len() - 1]).unwrap_err().contains("UTF-16"));
             }
         }
     }
@@ -471,7 +484,7 @@ mod tests {
             ),
             (r#"{"header":{},"kvs":[{"key":"YXBw","value":"ODA4MA=="},{"key":"Yg==","lease":7}]}"#, "not expire: 1"),
         ] {
-            let backup = parse(file.as_bytes(), true).unwrap();
+            let backup = parse(file.as_bytes()).unwrap();
             assert_eq!(backup.entries, [(1, key("app", "8080")), (2, key("b", ""))]);
             assert!(backup.warnings[0].ends_with(warning), "{file}");
         }
@@ -501,7 +514,7 @@ mod tests {
             (br#"{"header":{},"kvs":[{"key":"Yg=="}],"more":true}"#, "--limit"),
             (br#"{"counter":null,"value":0,"export_format":2}"#, "newer ctl"),
         ] {
-            let error = parse(file, true).unwrap_err();
+            let error = parse(file).unwrap_err();
             assert!(error.contains(why), "{error}");
         }
     }

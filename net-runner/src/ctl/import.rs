@@ -370,6 +370,7 @@ mod tests {
             assert_eq!(missing(saved, current), delta, "{saved} {current}");
             assert_eq!(missing(saved, current + delta), 0, "a repeated import should add nothing");
         }
+
         let huge = Entry::Counter { name: None, total: i64::MAX.into() };
         assert!(matches!(request(&huge, &mut Totals::from([(None, -1)]), 0), Err(Outcome::NotWritten(_))));
     }
@@ -377,9 +378,12 @@ mod tests {
     #[test]
     fn the_report_sorts_failed_lines_and_accounts_for_all_others() {
         let mut outcomes = Outcomes::default();
-        [7, 3, 4, 2].into_iter().for_each(|number| outcomes.record(number, Outcome::NotWritten("full".into())));
+        for number in [7, 3, 4, 2] {
+            outcomes.record(number, Outcome::NotWritten("full".into()));
+        }
         outcomes.record(1, Outcome::Written);
         outcomes.record(5, Outcome::Expired);
+
         let error = report(outcomes, 8, "line").unwrap_err();
         let expected = [
             "1 of 8 lines were written. Importing again is safe. The others:",

@@ -132,7 +132,11 @@ mod tests {
                 // A file that is open only for reading rejects writes.
                 spool.file = Some(File::open(env::current_exe().unwrap()).unwrap());
             }
-            bytes.chunks(100_000).for_each(|chunk| spool.write_all(chunk).unwrap());
+
+            for chunk in bytes.chunks(100_000) {
+                spool.write_all(chunk).unwrap();
+            }
+
             assert_eq!(spool.tail.len() > MEMORY_BYTES, fails);
             for position in [0, 7, spool.file_bytes as usize, bytes.len() - 1, bytes.len()] {
                 let mut read = Vec::new();

@@ -124,7 +124,9 @@ mod tests {
         let mut take = |event: &str, data: &str| {
             watched.take(Message { event: event.into(), id: Some("1".into()), data: data.into() })
         };
-        let (one, two) = (r#"{"key":"a}","value":"1"}"#, r#"{"key":"5","integer_key":true,"value":"2"}"#);
+        let one = r#"{"key":"a}","value":"1"}"#;
+        let two = r#"{"key":"5","integer_key":true,"value":"2"}"#;
+
         for _ in 0..2 {
             take("reset", "{}");
             let first = take("", one);
@@ -133,9 +135,12 @@ mod tests {
             assert!(take("current", "{}").is_empty());
         }
         assert!(take("", two).is_empty());
+
+        // This snapshot no longer has the first key.
         take("reset", "{}");
         assert!(take("", two).is_empty());
         assert_eq!(take("current", "{}"), [r#"{"key":"a}","value":null}"#]);
+
         let gone = r#"{"key":"5","integer_key":true,"value":null}"#;
         assert_eq!(take("", gone), [gone]);
         assert!(take("", gone).is_empty(), "deleting an absent key should report nothing");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Folder, Node, Signal, binary, until};
+use crate::support::{Folder, Node, Signal, until};
 
 #[test]
 fn a_token_grants_its_role_until_the_file_changes() {
@@ -17,9 +17,13 @@ fn a_token_grants_its_role_until_the_file_changes() {
         let header = if token.is_empty() { String::new() } else { format!("authorization: Bearer {token}\r\n") };
         node.ask_with(method, path, &header, body).0
     };
-    let (none, metrics, read) = ("", "metrics-metrics-1", "read-read-read-1");
-    let (write, admin) = ("write-write-write", "admin-admin-admin");
-    for (method, path, body, rights) in [
+    let none = "";
+    let metrics = "metrics-metrics-1";
+    let read = "read-read-read-1";
+    let write = "write-write-write";
+    let admin = "admin-admin-admin";
+
+    for (method, path, body, allowed) in [
         ("GET", "/ready", "", [none, metrics, read, write, admin].as_slice()),
         ("GET", "/metrics", "", &[metrics, read, write, admin]),
         ("GET", "/", "", &[metrics, read, write, admin]),
@@ -35,7 +39,7 @@ fn a_token_grants_its_role_until_the_file_changes() {
     ] {
         for token in [none, "an-unknown-token-1", metrics, read, write, admin] {
             let expected = match token {
-                _ if rights.contains(&token) || rights.contains(&none) => 200,
+                _ if allowed.contains(&token) || allowed.contains(&none) => 200,
                 "" | "an-unknown-token-1" => 401,
                 _ => 403,
             };
@@ -44,19 +48,23 @@ fn a_token_grants_its_role_until_the_file_changes() {
             assert!(status == expected || is_absent, "{method} {path} with {token:?}: {status}");
         }
     }
+
     // As a browser sends it: base64 of `me:read-read-read-1`.
     assert_eq!(node.ask_with("GET", "/set", "authorization: Basic bWU6cmVhZC1yZWFkLXJlYWQtMQ==\r\n", "").0, 200);
 
     let ctl = |token: &str| {
-        let mut command = binary(&["ctl", "--node", &node.http.to_string(), "set"]);
+        let mut command = node.ctl_command(&["set"]);
         String::from_utf8(command.env("RUMORMILL_TOKEN", token).output().unwrap().stderr).unwrap()
     };
     assert_eq!(ctl(read), "");
     assert!(ctl("").contains("RUMORMILL_TOKEN") && ctl(metrics).contains("this needs a token for read"));
 
+    // A valid change takes effect without a signal.
     fs::write(&file, tokens("read-read-read-2")).unwrap();
     until("the old token is refused", || ask(read, "GET", "/set", "") == 401);
     assert_eq!(ask("read-read-read-2", "GET", "/set", ""), 200);
+
+    // An invalid or missing file leaves the previous tokens in force.
     fs::write(&file, "reed x").unwrap();
     node.signal(Signal::HUP);
     until("the mistake was seen", || ask(admin, "GET", "/set", "") == 200);

@@ -8,13 +8,14 @@ use rumormill_net::identity::new_secret;
 
 use crate::support::{Folder, Node, SECRET, binary, exists, until};
 
-/// Starts a node in the folder with this configuration file. Returns its log up to the point at which it listens, and
-/// its exit code if it did not get there.
+/// Starts a node in the folder with this configuration file. Returns its exit code if it exits before it listens, and
+/// its log up to that point.
 pub(crate) fn start(folder: &Folder, config: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
     fs::write(folder.at("node.toml"), config).unwrap();
     let mut command = binary(&["--name=n1", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--config=node.toml"]);
     command.current_dir(&folder.0).env("RUMORMILL_SECRET", SECRET).envs(variables.iter().copied());
     let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
+
     let mut log = String::new();
     for line in BufReader::new(process.stderr.take().unwrap()).lines().map(Result::unwrap) {
         if line.contains("://127.0.0.1:") {
@@ -43,6 +44,7 @@ fn a_wrong_option_exits_with_2() {
         let (code, log) = start(&folder, config, &[]);
         assert!(code == Some(2) && log.contains(part), "{config}: {code:?} {log}");
     }
+
     // The certificate and the key may come from different sources, so this gets as far as reading them.
     let (code, log) = start(&folder, "tls-cert-file = 'a.pem'", &[("RUMORMILL_TLS_KEY_FILE", "a.key")]);
     assert!(code == Some(2) && log.contains("a.pem: No such file"), "{log}");
@@ -52,8 +54,10 @@ fn a_wrong_option_exits_with_2() {
 fn a_tilde_is_the_home_directory_unless_the_literal_path_exists() {
     let folder = Folder::new("tilde");
     let home = folder.at("home");
+
     start(&folder, "data-dir = '~/new'", &[("HOME", &home)]);
     assert!(exists(&folder.at("home/new/n1")) && !exists(&folder.at("~")));
+
     fs::create_dir_all(folder.at("~/old")).unwrap();
     let (_, log) = start(&folder, "data-dir = '~/old'", &[("HOME", &home)]);
     assert!(exists(&folder.at("~/old/n1")) && !exists(&folder.at("home/old")));
@@ -72,10 +76,14 @@ fn the_file_overrides_an_empty_systemd_state_directory() {
     let folder = Folder::new("unit");
     let unit = [("RUMORMILL_DATA_DIR", "state"), ("STATE_DIRECTORY", "state")];
     fs::create_dir(folder.at("state")).unwrap();
+
     start(&folder, "data-dir = 'mine'", &unit);
     assert!(exists(&folder.at("mine/n1")) && !exists(&folder.at("state/n1")));
+
     // Any other value of the variable overrides the file.
     start(&folder, "data-dir = 'unused'", &unit[..1]);
+
+    // That start has filled the state directory, so the unit keeps it.
     let (_, log) = start(&folder, "data-dir = 'unused'", &unit);
     assert!(log.contains("already has data") && !exists(&folder.at("unused")), "{log}");
 }
@@ -83,6 +91,7 @@ fn the_file_overrides_an_empty_systemd_state_directory() {
 #[test]
 fn durations_in_options_may_have_units() {
     let node = Node::start("n1", &["--gossip-interval-ms=0.5s", "--max-clock-ahead-ms=2m", "--forget-after=1h"]);
+
     let options = node.json("/options");
     let interval = options["options"].as_array().unwrap().iter().find(|option| option["name"] == "gossip-interval-ms");
     assert_eq!(
@@ -96,5 +105,6 @@ fn a_comment_is_not_part_of_the_secret() {
     let secret = new_secret();
     let one = Node::start_with_secret("n1", &secret, &[]);
     let two = Node::start_with_secret("n2", &format!("# since May\n{secret}\n"), &[&one.join("n1")]);
+
     until("the node joins", || two.json("/health")["status"] == "ok");
 }

@@ -10,8 +10,8 @@ use rumormill_cluster::{self as library, Key, Value};
 use serde_json::Value as Json;
 use tokio::runtime::Runtime;
 
-use crate::keys::ctl;
-use crate::support::{Folder, Node, SECRET, TIMEOUT, binary, output, until};
+use crate::support::ctl::ctl;
+use crate::support::{Folder, Node, SECRET, TIMEOUT, output, until};
 
 #[derive(Clone, Copy, Debug)]
 enum Interface {
@@ -135,20 +135,24 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Self {
-        let (service, runtime) = (Node::with_redis("n1", &[]), Runtime::new().unwrap());
+        let service = Node::with_redis("n1", &[]);
+        let runtime = Runtime::new().unwrap();
         let builder = library::Node::builder("n2").secret(SECRET).listen("127.0.0.1:0".parse().unwrap());
         let member = runtime.block_on(builder.join([format!("n1@{}", service.gossip)]).start()).unwrap();
         runtime.block_on(member.joined(TIMEOUT)).unwrap();
+
         until("the cluster is at feature level 2", || service.json("/members")["feature_level"] == 2);
         Self { service, member, runtime }
     }
 
     /// Runs `ctl` on a key or its entry. Returns `None` if that does not exist.
     fn ctl(&self, command: &str, kind: Type, name: &str, value: &str) -> Option<String> {
-        let (address, selector) = (self.service.http.to_string(), kind.selector().map(|it| it.replace('_', "-")));
+        let address = self.service.http.to_string();
+        let selector = kind.selector().map(|it| it.replace('_', "-"));
         let selector = selector.map(|selector| format!("--{selector}=a")).unwrap_or_default();
         let mut args = vec!["ctl", "--node", &address, command, name, value, &selector];
         args.retain(|arg| !arg.is_empty());
+
         let done = output(&args);
         assert!(done.status.success() || command == "get" && done.status.code() == Some(1), "{args:?}: {done:?}");
         done.status.success().then(|| text(done.stdout.trim_ascii_end()))
@@ -168,6 +172,7 @@ impl Cluster {
             Step::Add(_) => ("POST", "incr"),
             Step::Remove => ("DELETE", "delete"),
         };
+
         match through {
             Interface::Http => drop(self.http(method, kind, name, &body)),
             Interface::Ctl => drop(self.ctl(command, kind, name, &body)),
@@ -196,13 +201,17 @@ impl Cluster {
             Interface::Http => self.http("GET", kind, name, ""),
             Interface::Ctl => self.ctl("get", kind, name, ""),
             Interface::Library => self.runtime.block_on(read(&self.member.key(name), kind)).unwrap(),
-            Interface::Redis => Some(self.service.resp().ask(&match kind {
-                Type::String | Type::Counter => format!("GET {name}"),
-                Type::Hash => format!("HGET {name} a"),
-                Type::Set => format!("SISMEMBER {name} a"),
-                Type::SortedSet => format!("ZSCORE {name} a"),
-            }))
-            .filter(|reply| reply != "$-1" && reply != ":0"),
+            Interface::Redis => {
+                let command = match kind {
+                    Type::String | Type::Counter => format!("GET {name}"),
+                    Type::Hash => format!("HGET {name} a"),
+                    Type::Set => format!("SISMEMBER {name} a"),
+                    Type::SortedSet => format!("ZSCORE {name} a"),
+                };
+                let reply = self.service.resp().ask(&command);
+                let is_missing = reply == "$-1" || reply == ":0";
+                (!is_missing).then_some(reply)
+            }
         };
         value.map(|value| kind.state(&value))
     }
@@ -240,10 +249,11 @@ fn every_interface_reads_and_watches_each_type_that_any_interface_writes() {
     const INTERFACES: [Interface; 4] = [Interface::Redis, Interface::Http, Interface::Ctl, Interface::Library];
     let cluster = Cluster::start();
     let Cluster { service, member, runtime } = &cluster;
+
     let mut stream = service.connect();
     // A response to HTTP/1.0 is not chunked.
     write!(stream, "GET /keys?watch HTTP/1.0\r\n\r\n").unwrap();
-    let watcher = binary(&["ctl", "--node", &service.http.to_string(), "watch"]).stdout(Stdio::piped()).spawn();
+    let watcher = service.ctl_command(&["watch"]).stdout(Stdio::piped()).spawn();
     let mut watcher = KillOnDrop(watcher.unwrap());
     let watches = [entries(stream), entries(watcher.0.stdout.take().unwrap())];
 
@@ -256,9 +266,11 @@ fn every_interface_reads_and_watches_each_type_that_any_interface_writes() {
                 next.expect("the library's watch reports a change").unwrap().map(state_of_value)
             };
             let mut previous = next_value();
+
             for (step, expected) in kind.steps() {
                 let expected = expected.map(String::from);
                 cluster.write(writer, kind, &name, *step);
+
                 // Once the watches of both nodes have reported the change, every read must show it.
                 assert_eq!(next_value(), expected, "the library's watch of {name} after {step:?}");
                 for watch in &watches {
@@ -266,11 +278,8 @@ fn every_interface_reads_and_watches_each_type_that_any_interface_writes() {
                         std::iter::repeat_with(|| watch.recv_timeout(TIMEOUT).expect("a change is reported"));
                     let mut states = reported.filter(|entry| entry["key"] == *name).map(|entry| state_of_entry(&entry));
                     // A watch may repeat an entry.
-                    assert_eq!(
-                        states.find(|state| *state != previous),
-                        Some(expected.clone()),
-                        "{name} after {step:?}"
-                    );
+                    let changed = states.find(|state| *state != previous);
+                    assert_eq!(changed, Some(expected.clone()), "{name} after {step:?}");
                 }
                 for reader in INTERFACES {
                     assert_eq!(cluster.read(reader, kind, &name), expected, "{reader:?} reads {name} after {step:?}");
@@ -283,9 +292,10 @@ fn every_interface_reads_and_watches_each_type_that_any_interface_writes() {
     // TTLs and databases are shared as well.
     let hour = Duration::from_hours(1);
     service.resp().expect(&[("SELECT 3", "+OK"), ("SADD redis a", ":1"), ("EXPIRE redis 3600", ":1")]);
-    assert_eq!(service.ask("POST", "/keys/http?db=3&ttl=1h&members=2", "1").1, "{\"value\":1,\"members\":2}\n");
+    assert_eq!(service.body("POST", "/keys/http?db=3&ttl=1h&members=2", "1"), "{\"value\":1,\"members\":2}\n");
     assert_eq!(ctl(service, &["put", "ctl", "x", "--field=a", "--db=3", "--ttl=1h", "--members=majority"]), "ok\n");
     runtime.block_on(member.key_in(3, "library").unwrap().with_ttl(hour).set_score("a", 1.0).copies(2)).unwrap();
+
     for name in ["redis", "http", "ctl", "library"] {
         let seconds = [
             service.resp().pipeline(["SELECT 3", &format!("TTL {name}")])[1][1..].parse().unwrap(),
@@ -311,8 +321,10 @@ fn acknowledged_edits_survive_a_kill() {
         ("POST", "/keys/z?score_of=a", "1.5", 200, r#"{"value":1.5}"#),
         ("DELETE", "/keys/s?element=a", "", 200, r#"{"removed":true}"#),
     ]);
-    drop(node);
+
+    node.crash();
     let node = start();
+
     node.answers(&[
         ("POST", "/keys/n", "1", 200, r#"{"value":6}"#),
         ("GET", "/keys/h?field=a", "", 200, "3"),
@@ -326,9 +338,15 @@ fn acknowledged_edits_survive_a_kill() {
 #[test]
 fn ctl_reports_a_refused_increment_as_a_failure_that_changed_nothing() {
     let node = Node::start("n1", &[]);
-    let code = |args: &[&str]| output(&[&["ctl", "--node", &node.http.to_string()], args].concat()).status.code();
-    assert_eq!([ctl(&node, &["incr", "n"]), ctl(&node, &["incr", "z", "-1.5", "--score-of=a"])], ["1\n", "-1.5\n"]);
-    assert_eq!([code(&["incr", "z"]), code(&["get", "n", "--field=a"]), code(&["incr", "n", "x"])], [Some(3); 3]);
+    let code = |args: &[&str]| node.ctl_output(args).status.code();
+    assert_eq!(ctl(&node, &["incr", "n"]), "1\n");
+    assert_eq!(ctl(&node, &["incr", "z", "-1.5", "--score-of=a"]), "-1.5\n");
+
+    // 3 means that nothing was counted, as opposed to 4.
+    for refused in [&["incr", "z"][..], &["get", "n", "--field=a"], &["incr", "n", "x"]] {
+        assert_eq!(code(refused), Some(3), "{refused:?}");
+    }
+
     for usage in [
         &["get", "n", "--field=a", "--element=a"][..],
         &["put", "n", "x", "--element=a"],

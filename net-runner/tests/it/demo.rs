@@ -13,11 +13,10 @@ fn processes(folder: &Folder) -> usize {
         let all = Command::new("ps").args(["-A", "-ww", "-o", "command="]).output().unwrap();
         return String::from_utf8_lossy(&all.stdout).lines().filter(|line| line.contains(folder)).count();
     }
+
     let all = fs::read_dir("/proc").unwrap().flatten();
-    all.filter(|process| {
-        fs::read(process.path().join("cmdline")).is_ok_and(|line| String::from_utf8_lossy(&line).contains(folder))
-    })
-    .count()
+    let command_lines = all.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
+    command_lines.filter(|line| String::from_utf8_lossy(line).contains(folder)).count()
 }
 
 fn is_empty(folder: &Folder) -> bool {
@@ -36,9 +35,12 @@ fn the_demo_ignores_the_environment_and_cleans_up() {
         ("http_proxy", "http://127.0.0.1:1"),
         ("NOTIFY_SOCKET", "/nowhere"),
     ];
+
     let done = binary(&["demo"]).envs(environment).output().unwrap();
-    let (text, error) = (String::from_utf8(done.stdout).unwrap(), String::from_utf8(done.stderr).unwrap());
+    let text = String::from_utf8(done.stdout).unwrap();
+    let error = String::from_utf8(done.stderr).unwrap();
     assert!(done.status.success() && error.is_empty(), "{text}{error}");
+
     let mut rest = &*text;
     for part in [
         "Three nodes start",
@@ -74,6 +76,7 @@ fn a_failed_demo_reports_the_cause_and_the_node_log() {
         assert_eq!(done.status.code(), Some(1));
         String::from_utf8(done.stderr).unwrap()
     };
+
     let nowhere = error(binary(&["demo"]).env("TMPDIR", folder.at("nowhere")));
     assert!(nowhere.contains("No such file") && nowhere.contains("TMPDIR"), "{nowhere}");
 
@@ -97,6 +100,7 @@ fn a_stopped_or_killed_demo_leaves_no_process() {
         let mut demo = command.env("TMPDIR", folder.at("")).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines().map_while(Result::ok);
         assert!(lines.any(|line| line.starts_with(last_line)));
+
         // Before its last step, the demo does not wait for this test. It may have killed a node, or even have finished.
         let is_early = code == Some(1);
         let running = processes(&folder);
@@ -105,6 +109,7 @@ fn a_stopped_or_killed_demo_leaves_no_process() {
         kill(&demo, signal);
         let has_finished = is_early && lines.any(|line| line.starts_with("The cluster runs until"));
         let code = if has_finished { Some(0) } else { code };
+
         assert_eq!(demo.wait().unwrap().code(), code);
         if signal == Signal::KILL {
             until("the nodes end by themselves", || processes(&folder) == 0);

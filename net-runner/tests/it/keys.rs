@@ -2,29 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::mem::take;
-use std::process::Stdio;
 use std::thread;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use crate::support::{Folder, Node, binary, output, until};
-
-pub(crate) fn ctl(node: &Node, args: &[&str]) -> String {
-    let done = output(&[&["ctl", "--node", &node.http.to_string()], args].concat());
-    String::from_utf8(if done.status.success() { done.stdout } else { done.stderr }).unwrap()
-}
-
-/// Runs a command with a text on its stdin.
-pub(crate) fn ctl_with(node: &Node, args: &[&str], input: &str) -> String {
-    let mut command = binary(&[&["ctl", "--node", &node.http.to_string()], args].concat());
-    let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    process.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-    let done = process.wait_with_output().unwrap();
-    String::from_utf8(if done.status.success() { done.stdout } else { done.stderr }).unwrap()
-}
+use crate::support::ctl::{ctl, ctl_with};
+use crate::support::events::watch;
+use crate::support::{Folder, Node, until};
 
 #[test]
 fn values_round_trip_byte_for_byte() {
@@ -32,14 +17,17 @@ fn values_round_trip_byte_for_byte() {
     let values = ["{\n  \"port\": 80\r\n}\n", "", "\u{feff}é\t\"\\\0", "<script>", "007"];
     let keys =
         [("app.json", "app.json"), ("a/b", "a/b"), ("/a//b/", "/a//b/"), ("%C3%A9%2F%3F", "é/?"), ("a%252Fb", "a%2Fb")];
+
     for ((path, key), value) in keys.iter().zip(values) {
         let (status, answer) = node.ask("PUT", &format!("/keys/{path}"), value);
         assert_eq!(status, 200, "{key}: {answer}");
         assert_eq!(node.ask("GET", &format!("/keys/{path}"), ""), (200, value.to_owned()), "{key}");
         assert_eq!(ctl(&node, &["get", "--raw", key]), value, "{key}");
     }
-    assert_eq!(node.ask("DELETE", "/keys/a/b", "").0, 200);
+
+    assert_eq!(node.status("DELETE", "/keys/a/b", ""), 200);
     node.ask("PUT", "/store/5?integer", "1");
+
     let long = "x".repeat(65_537);
     let cases = [
         ("GET", "/keys/a/b", "", 404, "Key not found"),
@@ -66,19 +54,24 @@ fn keys_are_listed_counted_and_deleted_by_prefix() {
         assert_eq!(ctl(&node, &["put", key, "5"]), "ok\n");
     }
     node.ask("PUT", "/keys/b/text", "5");
+
     let list = node.json("/keys?prefix=b/&limit=3");
     assert_eq!((&list["count"], list["entries"].as_array().unwrap().len()), (&json!(4), 3));
     assert_eq!(list["entries"][0]["integer_value"], true);
+
     let rest = node.json(&format!("/keys?prefix=b/&keys_only&from={}", list["next"].as_str().unwrap()));
     assert_eq!(rest, json!({"entries": [{"key": "b/text"}], "count": 4}));
+
     assert!(
         ctl(&node, &["keys", "b/", "--limit", "3"])
             .ends_with(&format!("--from {} shows more)\n", list["next"].as_str().unwrap()))
     );
     assert_eq!(ctl(&node, &["keys", "b/", "--from", list["next"].as_str().unwrap()]), "b/text\t5\n");
+
     assert_eq!(ctl(&node, &["keys", "b/"]), "b/1\t5\nb/10\t5\nb/2\t5\nb/text\t5\n");
     assert_eq!(ctl(&node, &["keys", "--keys-only"]), "a\nb/1\nb/10\nb/2\nb/text\nc/1\n");
     assert_eq!(ctl(&node, &["keys", "--count", "b/"]), "4\n");
+
     assert!(ctl(&node, &["delete", "--prefix", "b"]).contains("must end in /"));
     assert_eq!(ctl(&node, &["delete", "--prefix", "b/"]), "ok: 4 keys deleted\n");
     assert_eq!(ctl(&node, &["keys"]), "a\t5\nc/1\t5\n");
@@ -87,17 +80,20 @@ fn keys_are_listed_counted_and_deleted_by_prefix() {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn long_lists_and_backups_are_complete() {
-    let (node, folder) = (Node::start("n1", &[]), Folder::new("backup"));
+    let node = Node::start("n1", &[]);
+    let folder = Folder::new("backup");
     let mut lines: Vec<_> = (0..12_000).map(|key| format!("{{\"key\":\"k{key}\",\"value\":{key}}}\n")).collect();
     lines.push("{\"set\":null,\"value\":\"a\\nb\"}\r\n\n".into());
     lines.push("{\"counter\":null,\"value\":-7}".into());
     let file = format!("\u{feff}{}", lines.concat());
+
     for _ in 0..2 {
         assert_eq!(ctl_with(&node, &["import"], &file), "ok: 12002 lines\n");
         assert_eq!(node.json("/counter")["value"], -7, "the counter should be imported only once");
     }
     assert_eq!(ctl(&node, &["keys"]).lines().count(), 12_000);
     assert_eq!(node.json("/keys?prefix=k11")["count"], 1 + 10 + 100 + 1_000);
+
     let other = Node::start("n2", &[]);
     let backup = ctl(&node, &["export"]);
     assert_eq!(ctl_with(&other, &["import"], &backup), "ok: 12002 lines\n");
@@ -107,6 +103,8 @@ fn long_lists_and_backups_are_complete() {
         lines
     };
     assert_eq!(sorted(&ctl(&other, &["export"])), sorted(&backup));
+
+    // One invalid line rejects the whole file.
     for (line, why) in [
         ("{\"key\":\"new\",\"value\":1}\n{\"key\":\"new\",\"value\":1.5}", "line 2: value must be"),
         ("new=1", "line 1: expected a JSON object"),
@@ -116,6 +114,8 @@ fn long_lists_and_backups_are_complete() {
         assert!(output.contains(why) && output.contains("Nothing was changed"), "{output}");
     }
     assert!(ctl(&other, &["get", "new"]).contains("Key not found"));
+
+    // A value can come from a file or from stdin, and need not be text.
     let path = folder.at("config");
     fs::write(&path, "a = 1\r\n").unwrap();
     assert_eq!(ctl(&other, &["put", "config", "--file", &path]), "ok\n");
@@ -127,40 +127,27 @@ fn long_lists_and_backups_are_complete() {
     assert_eq!(ctl(&other, &["get", "config"]), "\\xff\n");
 }
 
-/// Reads events until `enough` returns true, and then disconnects. Each event has an id, a name and data.
-pub(crate) fn watch(node: &Node, path: &str, id: &str, mut enough: impl FnMut(&str, &str, &str) -> bool) {
-    let mut stream = node.connect();
-    // A response to HTTP/1.0 is not chunked.
-    write!(stream, "GET {path} HTTP/1.0\r\nhost: {}\r\nlast-event-id: {id}\r\n\r\n", node.http).unwrap();
-    let (mut id, mut name, mut data) = (String::new(), String::new(), String::new());
-    for line in BufReader::new(stream).lines() {
-        let line = line.unwrap();
-        match line.split_once(':').map(|(field, value)| (field, value.trim_start())) {
-            Some(("id", value)) => value.clone_into(&mut id),
-            Some(("event", value)) => value.clone_into(&mut name),
-            Some(("data", value)) => value.clone_into(&mut data),
-            // An empty line also ends the response headers.
-            _ if line.is_empty() && !data.is_empty() && enough(&id, &take(&mut name), &take(&mut data)) => return,
-            _ => {}
-        }
-    }
-    panic!("the node closed the stream before the expected event");
-}
-
 #[test]
 fn a_repeatedly_interrupted_watch_misses_no_change() {
     const CHANGES: usize = 5_000;
     let node = Node::start("n1", &[]);
     node.ask("PUT", "/keys/w/first", "0");
     node.ask("PUT", "/keys/other", "0");
-    let (mut known, mut seen, mut resets) = (String::new(), BTreeSet::new(), 0);
+
+    // The first watch gets the snapshot. `CHANGES` stands for its one entry, which no later value equals.
+    let mut last_id = String::new();
+    let mut seen = BTreeSet::new();
+    let mut resets = 0;
     watch(&node, "/keys?prefix=w/&watch", "", |id, name, data| {
         resets += usize::from(name == "reset");
         assert!(!data.contains("other"), "{data}");
-        seen.extend((data.contains("\"w/first\"")).then_some(CHANGES));
-        id.clone_into(&mut known);
+        if data.contains("\"w/first\"") {
+            seen.insert(CHANGES);
+        }
+        id.clone_into(&mut last_id);
         name == "current"
     });
+
     thread::scope(|scope| {
         scope.spawn(|| {
             for from in (0..CHANGES).step_by(100) {
@@ -169,24 +156,29 @@ fn a_repeatedly_interrupted_watch_misses_no_change() {
                     format!("{}\n", json!({"src": "c", "dest": "n1", "body": body}))
                 };
                 let lines: String = (from..from + 100).map(line).collect();
-                assert_eq!(node.ask("POST", "/lines", &lines).0, 200);
+                assert_eq!(node.status("POST", "/lines", &lines), 200);
             }
         });
+
+        // The watcher disconnects after every 250 events, and resumes.
         while seen.len() <= CHANGES {
-            let mut more = 0;
-            watch(&node, "/keys?prefix=w/&watch=1", &known.clone(), |id, name, data| {
+            let mut events = 0;
+            watch(&node, "/keys?prefix=w/&watch=1", &last_id.clone(), |id, name, data| {
                 resets += usize::from(name == "reset");
                 let entry: Value = serde_json::from_str(data).unwrap();
                 seen.insert(entry["value"].as_str().unwrap().parse::<usize>().unwrap());
-                id.clone_into(&mut known);
-                more += 1;
-                more == 250 || seen.len() > CHANGES
+                id.clone_into(&mut last_id);
+                events += 1;
+                events == 250 || seen.len() > CHANGES
             });
         }
     });
-    assert_eq!((seen.len(), resets), (CHANGES + 1, 1));
+    assert_eq!(seen.len(), CHANGES + 1);
+    assert_eq!(resets, 1, "only the first watch should start with a reset");
+
     node.ask("DELETE", "/keys/w/first", "");
-    watch(&node, "/keys/w%2Ffirst?watch", &known, |_, _, data| data == r#"{"key":"w/first","value":null}"#);
+    watch(&node, "/keys/w%2Ffirst?watch", &last_id, |_, _, data| data == r#"{"key":"w/first","value":null}"#);
+
     // A client with another process's event id starts over.
     watch(&node, "/keys/w/6?watch", "00000000-5", |_, name, _| name == "reset");
 }
@@ -195,10 +187,12 @@ fn a_repeatedly_interrupted_watch_misses_no_change() {
 fn a_confirmed_write_survives_its_node() {
     let one = Node::start("n1", &[]);
     let two = Node::start("n2", &[&one.join("n1")]);
+
     for round in 0..5 {
         let name = format!("writer{round}");
-        let mut writer = Node::start(&name, &[&one.join("n1")]);
-        until("all are members", || [&one, &two, &writer].iter().all(|node| node.ask("GET", "/ready", "").0 == 200));
+        let writer = Node::start(&name, &[&one.join("n1")]);
+        until("all are members", || [&one, &two, &writer].into_iter().all(Node::is_ready));
+
         let key = format!("k{round}");
         if round % 2 == 0 {
             let (status, answer) = writer.ask("PUT", &format!("/keys/{key}?members=majority"), "x");
@@ -206,15 +200,16 @@ fn a_confirmed_write_survives_its_node() {
         } else {
             assert_eq!(ctl(&writer, &["put", &key, "x", "--members", "2"]), "ok\n");
         }
-        writer.process.kill().unwrap();
-        writer.process.wait().unwrap();
+        writer.crash();
+
         until("others have it", || {
-            [&one, &two].iter().all(|node| node.ask("GET", &format!("/keys/{key}"), "").0 == 200)
+            [&one, &two].iter().all(|node| node.status("GET", &format!("/keys/{key}"), "") == 200)
         });
-        assert_eq!(one.ask("DELETE", &format!("/members/{name}"), "").0, 200);
+        assert_eq!(one.status("DELETE", &format!("/members/{name}"), ""), 200);
     }
+
     // A member that is down cannot confirm the write, but the write stays.
-    drop(two);
+    two.crash();
     until("one is left", || one.json("/members")["members"]["n2"]["reachable"] == false);
     one.answers(&[
         ("PUT", "/keys/late?members=2", "x", 504, "only 1 of 2 required members"),
@@ -227,17 +222,20 @@ fn a_watch_sees_deletions_on_other_members() {
     let one = Node::start("n1", &[]);
     let joins = one.join("n1");
     let nodes = [Node::start("n2", &[&joins]), Node::start("n3", &[&joins]), one];
-    until("all are ready", || nodes.iter().all(|node| node.ask("GET", "/ready", "").0 == 200));
+    until("all are ready", || nodes.iter().all(Node::is_ready));
+
     for (writer, reader) in [(0, 1), (1, 0), (2, 1), (0, 2)] {
         for round in 0..3 {
             let key = format!("/keys/{writer}-{reader}-{round}");
-            assert_eq!(nodes[writer].ask("PUT", &key, "x").0, 200);
+            assert_eq!(nodes[writer].status("PUT", &key, "x"), 200);
+
+            // The key is deleted as soon as the reader has it, whether from its snapshot or from an event.
             let mut is_deleted = false;
             watch(&nodes[reader], &format!("{key}?watch"), "", |_, name, data| {
                 if name == "current" || (!is_deleted && data.contains("\"value\":\"x\"")) {
-                    is_deleted = nodes[reader].ask("GET", &key, "").0 == 200;
+                    is_deleted = nodes[reader].status("GET", &key, "") == 200;
                     if is_deleted {
-                        assert_eq!(nodes[writer].ask("DELETE", &key, "").0, 200);
+                        assert_eq!(nodes[writer].status("DELETE", &key, ""), 200);
                     }
                 }
                 data.contains("\"value\":null")
@@ -250,13 +248,16 @@ fn a_watch_sees_deletions_on_other_members() {
 fn a_list_stays_sorted_across_pages_under_writes() {
     let node = Node::start("n1", &[]);
     assert_eq!(node.json("/keys"), json!({"entries": [], "count": 0}));
+
     let keys = ["k/9", "k", "k/10", "k-", "é", "k/1", "5", "a b", "k/2"];
     for key in keys {
         let path = utf8_percent_encode(key, NON_ALPHANUMERIC);
-        assert_eq!(node.ask("PUT", &format!("/keys/{path}?ttl=600"), "x").0, 200);
+        assert_eq!(node.status("PUT", &format!("/keys/{path}?ttl=600"), "x"), 200);
     }
     node.ask("PUT", "/store/5?integer", "1");
-    let (mut from, mut found) = (String::new(), Vec::new());
+
+    let mut from = String::new();
+    let mut found = Vec::new();
     loop {
         let part = node.json(&format!("/keys?keys_only&limit=2{from}"));
         found.extend(part["entries"].as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap().to_owned()));
@@ -265,6 +266,8 @@ fn a_list_stays_sorted_across_pages_under_writes() {
         let Some(next) = part["next"].as_str() else { break };
         from = format!("&from={next}");
     }
+
+    // The integer key and the string key "5" are both listed.
     assert_eq!(found, ["5", "5", "a b", "k", "k-", "k/10", "k/2", "k/9", "é"]);
     assert_eq!(node.json("/keys?prefix=k/&limit=1")["count"], 3);
     assert_eq!(node.json("/keys?prefix=k&from=_____w").get("next"), None);

@@ -10,6 +10,7 @@ fn stores(node: &Node, value: &[u8]) -> bool {
     if client.ask("STRLEN large") != format!(":{}", value.len()) {
         return false;
     }
+
     let expected = [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat();
     let mut reply = vec![0; expected.len()];
     client.send("GET large\r\n");
@@ -20,14 +21,15 @@ fn stores(node: &Node, value: &[u8]) -> bool {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_large_value_is_replicated_recovered_exported_and_imported() {
-    let (folder, value) = (Folder::new("large-value"), (0..=255).cycle().take(7 << 20).collect::<Vec<u8>>());
+    let folder = Folder::new("large-value");
+    let value = (0..=255).cycle().take(7 << 20).collect::<Vec<u8>>();
     let options = ["--data-dir", &folder.at("data")];
     let one = Node::with_redis("n1", &options);
     let mut client = one.resp();
-    client
-        .send([format!("*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n${}\r\n", value.len()).as_bytes(), &value, b"\r\n"].concat());
+    let head = format!("*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n${}\r\n", value.len());
+    client.send([head.as_bytes(), &value, b"\r\n"].concat());
     assert_eq!(client.reply(), "+OK");
-    drop(one);
+    one.crash();
 
     let one = Node::with_redis("n1", &options);
     let two = Node::with_redis("n2", &[&one.join("n1")]);
@@ -35,7 +37,8 @@ fn a_large_value_is_replicated_recovered_exported_and_imported() {
 
     let export = binary(&["ctl", "export"]).env("RUMORMILL_CTL", two.http.to_string()).output().unwrap();
     fs::write(folder.at("backup"), export.stdout).unwrap();
-    let (three, backup) = (Node::with_redis("n3", &[]), File::open(folder.at("backup")).unwrap());
+    let three = Node::with_redis("n3", &[]);
+    let backup = File::open(folder.at("backup")).unwrap();
     let import =
         binary(&["ctl", "import"]).env("RUMORMILL_CTL", three.http.to_string()).stdin(backup).output().unwrap();
     assert!(import.status.success() && stores(&three, &value), "{import:?}");
@@ -43,9 +46,11 @@ fn a_large_value_is_replicated_recovered_exported_and_imported() {
 
 #[test]
 fn names_with_a_common_prefix_longer_than_a_url_are_paged() {
-    let (node, start) = (Node::with_redis("n1", &[]), "n".repeat(60_000));
+    let node = Node::with_redis("n1", &[]);
+    let start = "n".repeat(60_000);
     let writes = (0..3).flat_map(|end| [format!("SET {start}{end} v"), format!("SADD s {start}{end}")]);
     assert_eq!(node.resp().pipeline(writes).concat(), "+OK:1".repeat(3));
+
     for (path, field) in [("/keys?prefix=n", "key"), ("/keys/s?entries", "value")] {
         let mut from = String::new();
         for end in 0..3 {
@@ -64,7 +69,9 @@ fn a_watch_receives_a_large_value_in_order() {
     watch.write_all(b"GET /keys?watch HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
     let mut lines = BufReader::new(watch).lines().map(Result::unwrap);
     lines.find(|line| line.contains("current")).unwrap();
+
     node.resp().expect(&[("SETRANGE a 1100000 x", ":1100001"), ("SET b 1", "+OK")]);
+
     let sizes: Vec<_> = lines.filter(|line| line.contains("\"key\"")).take(2).map(|line| line.len()).collect();
     assert!(sizes[0] > 1_100_000 && sizes[1] < 100, "{sizes:?}");
 }

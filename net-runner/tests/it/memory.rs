@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::{Folder, Node, output, until};
+use crate::support::{Folder, Node, until};
 
 fn line(node: &Node, mut body: Value) -> Value {
     body["msg_id"] = 1.into();
@@ -12,14 +12,27 @@ fn line(node: &Node, mut body: Value) -> Value {
     serde_json::from_str::<Value>(&reply).unwrap()["body"].take()
 }
 
+/// Writes keys until the node refuses one, or `keys_max` are stored. Returns the number of stored keys.
+fn fill(node: &Node, value: &str, keys_max: usize) -> usize {
+    for at in 0..keys_max {
+        if node.status("PUT", &format!("/keys/big/{at:03}"), value) != 200 {
+            return at;
+        }
+    }
+    keys_max
+}
+
 #[test]
 fn a_full_node_names_the_option_on_every_route_and_recovers() {
     let folder = Folder::new("budget");
     fs::write(folder.at("node.toml"), "max_memory = '32 MiB'").unwrap();
     let node = Node::start("n1", &["--config", &folder.at("node.toml")]);
+
+    // Below level 2, the store gets 6 MiB of this budget. An entry counts 320 bytes, its value, and its key twice.
     let value = "v".repeat(60_000);
-    let stored = (0..200).take_while(|at| node.ask("PUT", &format!("/keys/big/{at:03}"), &value).0 == 200).count();
-    assert_eq!(stored, (6 << 20) / (320 + 2 * 7 + 60_000));
+    let stored = fill(&node, &value, 200);
+    assert_eq!(stored, (6 << 20) / (320 + 2 * "big/000".len() + value.len()));
+
     let advice =
         "store full: its strings take at most 6291456 bytes (each key also counts 320 bytes); raise --max-memory";
     node.answers(&[
@@ -27,10 +40,13 @@ fn a_full_node_names_the_option_on_every_route_and_recovers() {
         ("PUT", "/store/more", &json!(value).to_string(), 503, advice),
         ("GET", "/", "", 200, "<b>Full:</b> 6 MiB of 6 MiB"),
     ]);
+
     let reply = line(&node, json!({"type": "txn", "txn": [["w", "small", 1], ["w", "more", value]]}));
     assert!(reply["text"].as_str().unwrap().starts_with(advice), "{reply}");
-    assert_eq!(node.ask("GET", "/keys/small", "").0, 404, "no write of the transaction should be applied");
+    assert_eq!(node.status("GET", "/keys/small", ""), 404, "no write of the transaction should be applied");
+    // The write that ended the filling, two more over HTTP, and the transaction.
     assert_eq!(node.metric("rumormill_refused_full_writes_total{kind=\"store\"}"), 4);
+
     node.answers(&[("DELETE", "/keys/big/000", "", 200, ""), ("PUT", "/keys/more", &value, 200, "")]);
 }
 
@@ -41,8 +57,11 @@ fn the_store_has_a_larger_share_and_lower_charges_at_level_2() {
     let value = "v".repeat(60_000);
     node.answers(&[("PUT", "/keys/big/000", &value, 200, "")]);
     until("the node is at level 2", || node.metric("rumormill_feature_level") == 2);
-    let stored = (0..400).take_while(|at| node.ask("PUT", &format!("/keys/big/{at:03}"), &value).0 == 200).count();
-    assert_eq!(stored, (16 << 20) / (112 + 7 + 60_000));
+
+    // The store gets half of the budget. An entry counts 112 bytes, its key and its value.
+    let stored = fill(&node, &value, 400);
+    assert_eq!(stored, (16 << 20) / (112 + "big/000".len() + value.len()));
+
     let advice = "at most 16777216 bytes (each key also counts 112 bytes); raise --max-memory";
     node.answers(&[("PUT", "/keys/more", &value, 503, advice)]);
 }
@@ -57,17 +76,22 @@ fn usage_is_grouped_by_kind_and_prefix() {
         ("POST", "/counters/hits", "1"),
         ("PUT", "/sets/team/ann", ""),
     ] {
-        assert_eq!(node.ask(method, path, body).0, 200, "{path}");
+        assert_eq!(node.status(method, path, body), 200, "{path}");
     }
+
+    // The two keys under `app/` count 320 bytes each, their 7-byte names twice, and 6 bytes of values.
     let usage = node.json("/usage");
     assert_eq!(usage["prefixes"][0], json!({"kind": "keys", "prefix": "app/", "entries": 2, "bytes": 674}));
+
     let kinds = usage["kinds"].as_array().unwrap();
     assert_eq!(kinds.len(), 3, "{usage}");
     let bytes = kinds.iter().map(|kind| kind["bytes"].as_u64().unwrap()).sum::<u64>();
     assert_eq!(bytes, node.metric("rumormill_used{table=\"store_memory_bytes\"}"));
+
     let below = node.json("/usage?prefix=app/&limit=1");
     assert_eq!((&below["prefixes"][0]["prefix"], &below["other_prefixes"]["entries"]), (&json!("app/a/"), &json!(1)));
-    let text = String::from_utf8(output(&["ctl", "--node", &node.http.to_string(), "usage"]).stdout).unwrap();
+
+    let text = String::from_utf8(node.ctl_output(&["usage"]).stdout).unwrap();
     assert!(["of 750 MiB", "--max-memory is 1 GiB", "hits", "674 B"].iter().all(|part| text.contains(part)), "{text}");
     node.answers(&[("GET", "/", "", 200, "&lt;b&gt;:"), ("GET", "/usage?ttl=1", "", 400, "unknown parameter")]);
 }
@@ -75,12 +99,15 @@ fn usage_is_grouped_by_kind_and_prefix() {
 #[test]
 fn a_metrics_token_sees_no_names() {
     let folder = Folder::new("usage-tokens");
-    let (metrics, write) = ("m".repeat(32), "w".repeat(32));
+    let metrics = "m".repeat(32);
+    let write = "w".repeat(32);
     fs::write(folder.at("tokens"), format!("metrics {metrics}\nwrite {write}\n")).unwrap();
     let node = Node::start("n1", &["--tokens-file", &folder.at("tokens")]);
     let ask = |token, method, path| node.ask_with(method, path, &format!("Authorization: Bearer {token}\r\n"), "");
     assert_eq!(ask(&write, "PUT", "/keys/private/1").0, 200);
+
     assert!(ask(&write, "GET", "/").1.contains("private/") && ask(&write, "GET", "/usage").1.contains("private/"));
+
     let (status, page) = ask(&metrics, "GET", "/");
     assert!(status == 200 && page.contains("<td>keys") && !page.contains("private/"), "{page}");
     assert_eq!(ask(&metrics, "GET", "/usage").0, 403);
@@ -97,7 +124,8 @@ fn a_line_with_an_unsupported_ttl_or_members_is_rejected() {
         let reply = line(&node, request);
         assert!(reply["code"] == 12 && reply["text"].as_str().unwrap().contains(part), "{reply}");
     }
-    assert_eq!(node.ask("GET", "/keys/a", "").0, 404);
+    assert_eq!(node.status("GET", "/keys/a", ""), 404);
+
     assert_eq!(line(&node, json!({"type": "write", "key": "a", "value": 1, "ttl": null}))["type"], "write_ok");
     assert_eq!(line(&node, json!({"type": "kv_write", "key": "a", "value": 1, "ttl": 5}))["type"], "kv_write_ok");
 }
@@ -106,43 +134,62 @@ fn a_line_with_an_unsupported_ttl_or_members_is_rejected() {
 fn a_page_of_large_values_ends_early_and_the_next_continues_it() {
     let node = Node::start("n1", &["--max-memory", "32MiB"]);
     let value = "v".repeat(60_000);
-    (0..25).for_each(|at| assert_eq!(node.ask("PUT", &format!("/keys/{at:02}"), &value).0, 200));
+    for at in 0..25 {
+        assert_eq!(node.status("PUT", &format!("/keys/{at:02}"), &value), 200);
+    }
+
     for path in ["/keys", "/store"] {
         let first = node.json(path);
         let second = node.json(&format!("{path}?from={}", first["next"].to_string().trim_matches('"')));
+
         let entries = [&first, &second].into_iter().flat_map(|page| page["entries"].as_array().unwrap());
         let keys: Vec<_> = entries.map(|entry| entry["key"].as_str().unwrap().parse::<u8>().unwrap()).collect();
-        assert_eq!((keys, &first["count"], &second["next"]), ((0..25).collect(), &json!(25), &Value::Null), "{path}");
+        assert_eq!(keys, Vec::from_iter(0..25), "{path}");
+        assert_eq!(first["count"], 25, "{path}");
+        assert!(second["next"].is_null(), "{path}");
     }
 }
 
 #[test]
 fn replies_to_lines_are_bounded_and_their_memory_is_returned() {
     let node = Node::start("n1", &["--max-memory", "32MiB"]);
-    assert_eq!(node.ask("PUT", "/keys/a", &"v".repeat(60_000)).0, 200);
+    assert_eq!(node.status("PUT", "/keys/a", &"v".repeat(60_000)), 200);
     let read =
         format!("{}\n", json!({"src": "c1", "dest": "n1", "body": {"type": "kv_read", "key": "a", "msg_id": 1}}));
     let write = json!({"src": "c1", "dest": "n1", "body": {"type": "write", "key": "b", "value": 1, "msg_id": 2}});
+
+    // The replies to 300 reads exceed the working memory. Those to 100 fit each time, if the memory is returned.
     for (reads, fits) in [(300, false), (100, true), (100, true)] {
         let (status, replies) = node.ask("POST", "/lines", &format!("{}{write}", read.repeat(reads)));
+
         let bodies: Vec<_> =
             replies.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["body"].take()).collect();
-        assert_eq!((status, &bodies[reads]["type"], bodies[reads - 1]["code"] != 11), (200, &json!("write_ok"), fits));
+        let is_last_read_answered = bodies[reads - 1]["code"] != 11;
+        assert_eq!(status, 200);
+        assert_eq!(is_last_read_answered, fits, "{reads} reads");
+        assert_eq!(bodies[reads]["type"], "write_ok");
     }
 }
 
 #[test]
 fn paging_through_the_store_finds_a_key_that_has_moved() {
     let node = Node::with_redis("n1", &["--max-memory", "32MiB"]);
-    let (mut client, keys) = (node.resp(), Vec::from_iter((0..20_000).map(|at| at.to_string())));
+    let mut client = node.resp();
+    let keys = Vec::from_iter((0..20_000).map(|at| at.to_string()));
+
+    // Deleted keys leave a gap between the slots of `first` and `last`.
     client.expect(&[("ZADD level-2 1 a", ":1"), ("SET first x", "+OK")]);
     client.pipeline(keys.chunks(1_000).map(|keys| format!("MSET {} x", keys.join(" x "))));
     client.expect(&[("SET last x", "+OK")]);
     client.pipeline(keys.chunks(1_000).map(|keys| format!("DEL {}", keys.join(" "))));
-    until("the slots are free", || !node.ask("GET", "/usage", "").1.contains("deleted"));
+    until("the slots are free", || !node.body("GET", "/usage", "").contains("deleted"));
+
     let next = node.json("/store?limit=1")["next"].take();
+
+    // Large values make the store compact its slots, which moves `last` to before the cursor.
     client.expect(&[("SELECT 1", "+OK")]);
     client.pipeline((0..265).map(|at| format!("SET {at} {}", "x".repeat(60_000))));
     until("the keys have moved", || node.json("/store?limit=1")["next"] != next);
-    assert!(node.ask("GET", &format!("/store?from={next}"), "").1.contains("last"));
+
+    assert!(node.body("GET", &format!("/store?from={next}"), "").contains("last"));
 }

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::secrets::certificate;
-use crate::support::{Folder, Node, Signal, binary, output, until};
+use crate::support::{Folder, Node, Signal, certificate, output, until};
 
 /// Returns the exit code and all output.
 fn import(target: &Node, url: &str, variables: &[(&str, &str)]) -> (i32, String) {
-    let mut command = binary(&["ctl", "--node", &target.http.to_string(), "import", "--from", url]);
+    let mut command = target.ctl_command(&["import", "--from", url]);
     let done = command.envs(variables.iter().copied()).output().unwrap();
     (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
 }
@@ -25,8 +24,10 @@ fn scripted(mut reply: impl FnMut(&[&str]) -> Option<String> + Send + 'static) -
         let stream = listener.accept().unwrap().0;
         let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
         loop {
+            // A command is a line with its number of words, and then two lines per word: its length and its text.
             let count = lines.next()?[1..].parse().unwrap();
             let words: Vec<_> = (0..count).map_while(|_| lines.nth(1)).collect();
+
             let reply = reply(&words.iter().map(String::as_str).collect::<Vec<_>>())?;
             (&stream).write_all(format!("{reply}\r\n").as_bytes()).ok()?;
         }
@@ -34,6 +35,7 @@ fn scripted(mut reply: impl FnMut(&[&str]) -> Option<String> + Send + 'static) -
     url
 }
 
+/// A reply to one of the `SCAN` commands.
 fn page(cursor: &str, strings: &[&str]) -> String {
     let bulks = strings.iter().map(|string| format!("\r\n${}\r\n{string}", string.len()));
     format!("*2\r\n+{cursor}\r\n*{}{}", strings.len(), bulks.collect::<Vec<_>>().concat())
@@ -42,20 +44,25 @@ fn page(cursor: &str, strings: &[&str]) -> String {
 #[test]
 fn all_databases_are_copied_with_their_types_and_ttls() {
     let folder = Folder::new("migration");
-    let (source, target) = (Node::with_redis("n1", &[]), Node::with_redis("n2", &["--data-dir", &folder.at("data")]));
+    let source = Node::with_redis("n1", &[]);
+    let target = Node::with_redis("n2", &["--data-dir", &folder.at("data")]);
     let mut writer = source.resp();
     writer.pipeline((0..2_500).flat_map(|at| [format!("SET key{at} {at}"), format!("HSET large field{at} {at}")]));
     writer.pipeline(["EXPIRE large 5000", r#"SET "\xff" "\x00" EX 5000"#, "SELECT 15", "SADD set a", "SET empty ''"]);
     target.resp().pipeline(["SET kept 1", "HSET large old 1"]);
+
+    // Database 15 has 2 keys, and database 0 has 2,502. With `kept`, the target's database 0 then has 2,503.
     let url = format!("redis://{}", source.redis.unwrap());
     assert_eq!(import(&target, &format!("{url}/15"), &[]), (0, "ok: 2 keys\n".into()));
     assert_eq!(import(&target, &url, &[]), (0, "ok: 2504 keys\n".into()));
     assert_eq!(import(&target, &format!("redis://{}/0", target.redis.unwrap()), &[]), (0, "ok: 2503 keys\n".into()));
     let (code, text) = import(&target, &format!("{url}/99"), &[]);
     assert!(code == 3 && text.contains("cannot select database 99"), "{text}");
+
     let mut reader = target.resp();
     for key in ["large", r#""\xff""#] {
-        assert!((4_000..=5_000).contains(&reader.ask(&format!("TTL {key}"))[1..].parse::<i64>().unwrap()), "{key}");
+        let ttl_s: i64 = reader.ask(&format!("TTL {key}"))[1..].parse().unwrap();
+        assert!((4_000..=5_000).contains(&ttl_s), "{key}");
     }
     reader.expect(&[
         ("DBSIZE", ":2503"),
@@ -75,11 +82,15 @@ fn all_databases_are_copied_with_their_types_and_ttls() {
 fn a_tls_source_is_copied_and_no_error_shows_its_password() {
     let folder = Folder::new("migration-tls");
     let (chain, key) = certificate(&folder, "first");
-    let (tokens, password) = (folder.at("tokens"), "p@ss/word%41:0123456789");
+    let tokens = folder.at("tokens");
+    let password = "p@ss/word%41:0123456789";
     fs::write(&tokens, format!("read {password}")).unwrap();
     let options = ["--redis-tls", "--tls-cert-file", &chain, "--tls-key-file", &key, "--tokens-file", &tokens];
-    let (source, target) = (Node::with_redis("n1", &options), Node::with_redis("n2", &[]));
-    let (at, trusted) = (source.redis.unwrap(), ("SSL_CERT_FILE", &*chain));
+    let source = Node::with_redis("n1", &options);
+    let target = Node::with_redis("n2", &[]);
+    let at = source.redis.unwrap();
+    let trusted = ("SSL_CERT_FILE", &*chain);
+
     for (url, variables, code, part) in [
         (format!("rediss://default:{password}@{at}"), &[trusted][..], 0, "ok: 0 keys"),
         (format!("rediss://{at}"), &[trusted, ("REDISCLI_AUTH", password)], 0, "ok: 0 keys"),
@@ -124,7 +135,9 @@ fn each_key_that_cannot_be_copied_is_named_and_leaves_no_part_behind() {
             _ => "-ERR no".into(),
         })
     });
+
     let (code, text) = import(&target, &url, &[]);
+
     let expected = [
         "warning: the source has keys that cannot be copied (lists: 1); job queues and other users of these types will not work",
         r#"not copied: "queue" in database 0: the type list is not supported"#,
@@ -133,7 +146,8 @@ fn each_key_that_cannot_be_copied_is_named_and_leaves_no_part_behind() {
         r#"not copied: "broken" in database 0: the source replied: ERR no"#,
         "error: 1 keys were copied, but not the 4 listed above; expired or deleted meanwhile: 2",
     ];
-    assert_eq!((code, text.lines().collect::<Vec<_>>()), (3, expected.into()));
+    assert_eq!(code, 3);
+    assert_eq!(text.lines().collect::<Vec<_>>(), expected);
     target.resp().expect(&[("KEYS *", "[good]")]);
 }
 
@@ -145,6 +159,7 @@ fn a_source_that_disconnects_fails_the_import() {
         ["SCAN", ..] => None,
         _ => Some("-ERR no".into()),
     });
+
     let (code, text) = import(&target, &url, &[]);
     assert!(code == 3 && text.contains("closed the connection. The copy stopped"), "{text}");
 }
@@ -167,15 +182,22 @@ fn paged_set(member: fn(usize) -> Option<String>) -> String {
 #[test]
 fn a_large_collection_is_replaced_only_by_a_complete_and_consistent_copy() {
     let target = Node::with_redis("n1", &[]);
+
+    // The member changes after the first page, so only later readings agree.
     let renamed = paged_set(|page| Some(if page == 0 { "old" } else { "new" }.into()));
     assert_eq!(import(&target, &renamed, &[]), (0, "ok: 1 keys\n".into()));
+
+    // The source disconnects after its first page, which leaves the previous copy.
     let dying = paged_set(|page| (page == 0).then(|| "lost".into()));
     assert_eq!(import(&target, &dying, &[]).0, 3);
     target.resp().expect(&[("SCARD set", ":2"), ("SMISMEMBER set new0 new1", "[:1 :1]")]);
+
+    // No two readings agree.
     let (code, text) = import(&target, &paged_set(|page| Some(page.to_string())), &[]);
     assert!(code == 0 && text.contains(r#"warning: "set" in database 0 is being written"#), "{text}");
 }
 
+/// A line for `/import/key` with one field of a hash.
 fn part(name: &str, field: usize, value: &str) -> String {
     format!(r#"{{"type":"hash","name":"{name}","ttl_ms":5000000,"entries":[{{"field":"{field}","value":"{value}"}}]}}"#)
         + "\n"
@@ -187,11 +209,16 @@ fn an_upload_that_is_interrupted_or_refused_changes_nothing() {
     let large = |count| (0..count).map(|at| part("key", at, &"v".repeat(500_000))).collect::<String>();
     // This is too large for one transaction.
     target.answers(&[("POST", "/import/key", &large(5), 200, "{}")]);
-    let (first, mut stream) = (part("key", 0, "v"), target.connect());
+
+    // This upload ends without its last chunk.
+    let first = part("key", 0, "v");
+    let mut stream = target.connect();
     let head = "POST /import/key HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked";
     write!(stream, "{head}\r\n\r\n{:x}\r\n{first}\r\n", first.len()).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     let _ = stream.read_to_end(&mut Vec::new());
+
+    // These uploads fail after their first line.
     for (rest, error) in [
         (part("other", 1, "v"), "the same hash, set or sorted set"),
         (r#"{"type":"set","name":"key","entries":[{"value":"v"}]}"#.into(), "the same hash, set or sorted set"),
@@ -204,6 +231,8 @@ fn an_upload_that_is_interrupted_or_refused_changes_nothing() {
         assert!(reply.contains(error), "{error}: {reply}");
         target.resp().expect(&[("HLEN key", ":5"), ("HSTRLEN key 0", ":500000"), ("DBSIZE", ":1")]);
     }
+
+    // The key still has its TTL too.
     target.resp().expect(&[("PERSIST key", ":1")]);
 }
 
@@ -213,10 +242,14 @@ fn a_node_that_crashes_while_it_writes_an_upload_keeps_the_old_value() {
     let start = || Node::with_redis("n1", &["--max-memory", "32MiB", "--data-dir", &folder.at("data")]);
     let body = |count| (0..count).map(|at| part("key", at, &"v".repeat(2_000_000 / count))).collect::<String>();
     let target = start();
-    let (mut client, mut stream, slow) = (target.resp(), target.connect(), body(2_000));
+    let mut client = target.resp();
+    let mut stream = target.connect();
+    let slow = body(2_000);
+
     client.expect(&[("SET key text", "+OK")]);
-    assert!(target.ask("POST", "/import/key", &body(5)).1.contains("another type"));
+    assert!(target.body("POST", "/import/key", &body(5)).contains("another type"));
     client.expect(&[("GET key", "text"), ("DEL key", ":1"), ("HSET key 0 old other old", ":2")]);
+
     let mut used_bytes = || -> usize {
         let info = client.ask("INFO memory");
         let digits = info.split("used_memory:").nth(1).unwrap().chars().take_while(char::is_ascii_digit);
@@ -226,10 +259,15 @@ fn a_node_that_crashes_while_it_writes_an_upload_keeps_the_old_value() {
     write!(stream, "POST /import/key HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{slow}", slow.len())
         .unwrap();
     until("the node writes", || used_bytes() > before + 10_000);
-    drop(target);
+    target.crash();
+
     let target = start();
     let state = target.resp().pipeline(["HLEN key", "HGET key 0", "HGET key other", "TTL key"]);
-    assert!(state == [":2", "old", "old", ":-1"] || state[0] == ":2000", "{state:?}");
+    let is_old = state == [":2", "old", "old", ":-1"];
+    let is_complete = state[0] == ":2000";
+    assert!(is_old || is_complete, "{state:?}");
+
+    // The remains of the crashed upload do not hinder the next one.
     target.answers(&[("POST", "/import/key", &body(5), 200, "{}")]);
     target.resp().expect(&[("HLEN key", ":5"), ("EXPIRE key 4000 GT", ":0")]);
 }
@@ -240,8 +278,10 @@ fn a_counter_whose_window_is_refused_does_not_keep_its_lasting_part() {
     let line =
         |value: i64, ttl| format!("{{\"type\":\"counter\",\"name\":\"c\",\"value\":{value},\"ttl_ms\":{ttl}}}\n");
     target.answers(&[("POST", "/import/key", &(line(7, "null") + &line(3, "900000")), 200, "{}")]);
+
+    // The window is missing, or would overflow.
     for rest in [String::new(), line(i64::MAX, "900000")] {
-        assert!(target.ask("POST", "/import/key", &(line(1, "null") + &rest)).1.contains("error"));
+        assert!(target.body("POST", "/import/key", &(line(1, "null") + &rest)).contains("error"));
         target.answers(&[("GET", "/counters/c", "", 200, "10")]);
     }
 }
@@ -251,7 +291,7 @@ fn a_full_cache_evicts_for_an_upload() {
     let target = Node::with_redis("n1", &["--max-memory", "32MiB", "--eviction", "allkeys-lru"]);
     for name in ["a", "b", "c", "d"] {
         let body: String = (0..12).map(|at| part(name, at, &"v".repeat(500_000))).collect();
-        assert_eq!(target.ask("POST", "/import/key", &body).1, "{}\n");
+        assert_eq!(target.body("POST", "/import/key", &body), "{}\n");
         target.resp().expect(&[(&format!("HLEN {name}"), ":12")]);
     }
 }
@@ -275,6 +315,7 @@ fn a_source_with_only_part_of_the_data_is_reported() {
             ["DBSIZE"] => Some(format!(":{keys}")),
             _ => Some("-ERR no".into()),
         });
+
         let (found, text) = import(&target, &url, &[]);
         assert!(found == code && text.contains(part), "{replication} {hello}: {found} {text}");
     }
@@ -287,13 +328,21 @@ fn a_source_without_a_password_is_not_sent_the_one_in_the_environment() {
         ["AUTH", ..] => None,
         _ => Some("-ERR no".into()),
     });
+
     assert_eq!(import(&Node::with_redis("n1", &[]), &url, &[("REDISCLI_AUTH", "secret")]), (0, "ok: 0 keys\n".into()));
+}
+
+/// What is delayed between the reading of a TTL and its write.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Delayed {
+    Reply,
+    Target,
 }
 
 #[test]
 fn a_late_reply_or_a_suspended_target_does_not_lengthen_a_ttl() {
     const DELAY: Duration = Duration::from_secs(2);
-    let check = |suspends_target: bool| {
+    let check = |delayed: Delayed| {
         let target = Arc::new(Node::with_redis("n1", &[]));
         let node = Arc::downgrade(&target);
         let url = scripted(move |words| {
@@ -307,7 +356,7 @@ fn a_late_reply_or_a_suspended_target_does_not_lengthen_a_ttl() {
                         thread::sleep(DELAY);
                         node.signal(Signal::CONT);
                     });
-                    if !suspends_target {
+                    if delayed == Delayed::Reply {
                         resumed.join().ok()?;
                     }
                     ":5000000".into()
@@ -315,14 +364,17 @@ fn a_late_reply_or_a_suspended_target_does_not_lengthen_a_ttl() {
                 _ => "-ERR no".into(),
             })
         });
+
         assert_eq!(import(&target, &url, &[]).0, 0);
+
         // A slow machine only lowers the TTL.
         let ttl_ms: u64 = target.resp().ask("PTTL key")[1..].parse().unwrap();
-        assert!(ttl_ms <= 4_999_000, "{suspends_target}: {ttl_ms}");
+        assert!(ttl_ms <= 4_999_000, "{delayed:?}: {ttl_ms}");
     };
+
     thread::scope(|scope| {
-        scope.spawn(|| check(false));
-        check(true);
+        scope.spawn(|| check(Delayed::Reply));
+        check(Delayed::Target);
     });
 }
 
@@ -339,6 +391,7 @@ fn no_usage_error_repeats_a_password() {
             );
         }
     }
+
     let done = output(&["ctl", "--node", "redis://ada:Hunter2@127.0.0.1:1/0", "get", "key"]);
     assert!(String::from_utf8(done.stderr).unwrap().contains("at ***@127.0.0.1"));
 }
@@ -349,7 +402,10 @@ fn no_usage_error_repeats_a_password() {
 fn the_image_has_the_root_certificates_of_its_build_system() {
     const ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
     let roots = fs::read(ROOTS).unwrap();
-    let (folder, script) = (Folder::new("image"), concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/image-files"));
+    let folder = Folder::new("image");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/image-files");
+
     assert!(std::process::Command::new(script).args(["/bin/sh", &folder.at("out")]).status().unwrap().success());
+
     assert!(fs::read(folder.at(&format!("out/system{ROOTS}"))).unwrap() == roots);
 }

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command};
 
-use crate::keys::ctl;
+use crate::support::ctl::ctl;
 use crate::support::resp::Resp;
 use crate::support::{Folder, Node, SECRET, Signal, binary, exists, kill, limited, until};
 
@@ -24,7 +24,12 @@ impl Logged {
 
     /// Waits for a line with this text, and returns the rest of the line.
     fn after(&self, text: &str) -> String {
-        let find = || fs::read_to_string(&self.log).unwrap().split_once(text)?.1.split_once('\n').map(|it| it.0.into());
+        let find = || {
+            let log = fs::read_to_string(&self.log).unwrap();
+            let (_, rest) = log.split_once(text)?;
+            let (rest_of_line, _) = rest.split_once('\n')?;
+            Some(rest_of_line.to_owned())
+        };
         until(text, || find().is_some());
         find().unwrap()
     }
@@ -59,10 +64,13 @@ fn a_standalone_node_accepts_local_writes_and_has_no_peer_port() {
     // Templates set variables that have no value.
     let names = ["JOIN", "SECRET", "SECRET_FILE", "LISTEN", "CONFIG", "DATA_DIR", "MAX_MEMORY", "REDIS_TLS"];
     let node = Logged::start(&folder, command.envs(names.map(|name| (format!("RUMORMILL_{name}"), ""))));
+
     let address = node.redis()[0];
     assert_eq!(address.ip().to_string(), "127.0.0.1");
     connect(address).expect(&[("HSET a f v", ":1"), ("PING", "+PONG")]);
     node.after("without a peer port");
+
+    // None of the process's sockets is in the system's tables of UDP sockets, whose tenth column is the inode.
     let process = format!("/proc/{}", node.process.id());
     let udp = ["udp", "udp6"].map(|table| fs::read_to_string(format!("{process}/net/{table}")).unwrap_or_default());
     for file in fs::read_dir(format!("{process}/fd")).unwrap() {
@@ -78,6 +86,7 @@ fn a_member_of_a_cluster_does_not_start_without_its_secret() {
     let one = Node::start("n1", &[]);
     let two = Node::with_redis("n2", &[&one.join("n1"), "--data-dir", &folder.at("data")]);
     assert!(two.stop().success());
+
     let mut alone = Logged::start(&folder, &mut binary(&["--name=n2", "--http=off", "--data-dir", &folder.at("data")]));
     alone.after("belongs to a cluster, so this node needs a secret");
     assert!(!alone.process.wait().unwrap().success());
@@ -89,9 +98,11 @@ fn redis_clients_are_served_on_every_address_and_on_a_unix_socket() {
     let socket = folder.at("redis.sock");
     let second = if has_ipv6() { "[::1]:0" } else { "127.0.0.1:0" };
     let mut node = Logged::start(&folder, &mut binary(&["--http=off", "--redis", &format!("0, {second},{socket}")]));
+
     let counts: Vec<_> = node.redis().into_iter().map(|address| connect(address).ask("INCR n")).collect();
     assert_eq!(counts, [":1", ":2"]);
     assert_eq!(Resp(BufReader::new(UnixStream::connect(&socket).unwrap())).ask("INCR n"), ":3");
+
     kill(&node.process, Signal::TERM);
     assert!(node.process.wait().unwrap().success() && !exists(&socket));
 }
@@ -101,6 +112,8 @@ fn the_soft_limit_of_open_files_is_raised_and_a_low_hard_limit_is_logged() {
     let folder = Folder::new("open-files");
     let command = binary(&["--redis=0", "--http=off"]);
     let node = Logged::start(&folder, &mut limited("setrlimit(RLIMIT_NOFILE, (256, 1024))", &command));
+
+    // HTTP gets half of the 1,024 files, and 64 are reserved.
     assert_eq!(connect(node.redis()[0]).ask("CONFIG GET maxclients"), "[maxclients 448]");
     node.after("allows only 448 Redis clients");
 }
@@ -110,7 +123,10 @@ fn a_node_that_is_named_after_its_host_warns_of_data_under_another_name() {
     let folder = Folder::new("host-name");
     let data = folder.at("data");
     assert!(Node::start("previous.host", &["--data-dir", &data]).stop().success());
-    Logged::start(&folder, &mut binary(&["--http=off", "--data-dir", &data])).after("has the data of previous.host,");
+
+    let node = Logged::start(&folder, &mut binary(&["--http=off", "--data-dir", &data]));
+
+    node.after("has the data of previous.host,");
 }
 
 #[test]
@@ -126,13 +142,16 @@ fn the_log_states_why_a_node_cannot_join() {
 fn ping_fails_while_a_node_drains_and_reads_fail_once_it_has_left() {
     let one = Node::with_redis("n1", &["--drain-seconds=1h"]);
     let two = Node::with_redis("n2", &[&one.join("n1")]);
-    let (mut draining, mut left) = (one.resp(), two.resp());
+    let mut draining = one.resp();
+    let mut left = two.resp();
     until("the write succeeds", || left.ask("SET session ada") == "+OK");
+
     ctl(&two, &["leave", "--wait=60"]);
     left.expect(&[("PING", "-MASTERDOWN ..."), ("GET session", "-MASTERDOWN ..."), ("SET a 1", "-READONLY ...")]);
+
     assert_eq!(draining.ask("PING"), "+PONG");
     one.signal(Signal::TERM);
-    until("the node drains", || one.ask("GET", "/ready", "").0 == 503);
+    until("the node drains", || one.status("GET", "/ready", "") == 503);
     draining.expect(&[("PING", "-READONLY ..."), ("GET session", "ada"), ("SET a 1", "+OK")]);
 }
 
@@ -141,9 +160,12 @@ fn ping_and_writes_report_a_full_disk_as_redis_does() {
     let folder = Folder::new("full-disk");
     let command = binary(&["--redis=0", "--http=off", "--data-dir", &folder.at("data")]);
     let node = Logged::start(&folder, &mut limited("setrlimit(RLIMIT_FSIZE, (2 << 20, 2 << 20))", &command));
-    let (mut client, value) = (connect(node.redis()[0]), "v".repeat(50_000));
+    let mut client = connect(node.redis()[0]);
+    let value = "v".repeat(50_000);
+
     let mut replies = (0..200).map(|key| client.ask(&format!("SET {key} {value}")));
     assert!(replies.any(|reply| reply.starts_with("-MISCONF")));
+
     until("PING fails", || client.ask("PING").starts_with("-MISCONF"));
     assert_eq!(client.ask("STRLEN 0"), ":50000");
 }

@@ -10,9 +10,8 @@ use rumormill_cluster::runner::transport::tls::provider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::secrets::certificate;
 use crate::support::resp::{REDIS, Resp};
-use crate::support::{Folder, Node, SECRET, binary, until};
+use crate::support::{Folder, Node, SECRET, binary, certificate, until};
 
 #[test]
 fn the_redis_crate_works_with_both_protocols() {
@@ -20,27 +19,36 @@ fn the_redis_crate_works_with_both_protocols() {
     for (database, protocol) in [(0, "resp2"), (1, "resp3")] {
         let url = format!("redis://{}/{database}?protocol={protocol}", node.redis.unwrap());
         let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();
-        let (name, blob) = (&b"blob\xff\r\n"[..], (0..=255).cycle().take(1 << 20).collect::<Vec<u8>>());
+
+        let name = &b"blob\xff\r\n"[..];
+        let blob = (0..=255).cycle().take(1 << 20).collect::<Vec<u8>>();
         let () = client.set_ex(name, &blob, 100).unwrap();
         assert!(client.get::<_, Vec<u8>>(name).unwrap() == blob);
         assert!((1..=100).contains(&client.ttl::<_, i64>(name).unwrap()));
+
         let mut transaction = redis::pipe();
         transaction.atomic().incr("hits", 5).expire("hits", 60).get("hits").get("missing");
         assert_eq!(transaction.query(&mut client), Ok((5, true, "5".to_owned(), None::<String>)));
+
         let () = client.hset_multiple("hash", &[("a", 1), ("b", 2)]).unwrap();
         assert_eq!(client.hgetall("hash"), Ok(BTreeMap::from([("a".to_owned(), 1), ("b".to_owned(), 2)])));
         assert_eq!(client.sadd("set", &[1, 2, 2]), Ok(2));
         assert_eq!(client.smembers("set"), Ok(BTreeSet::from([1, 2])));
         assert_eq!(client.get::<_, String>("set").unwrap_err().code(), Some("WRONGTYPE"));
+
         let names: BTreeSet<String> = client.scan_match("h*").unwrap().map(Result::unwrap).collect();
         assert_eq!(names, ["hash".to_owned(), "hits".to_owned()].into());
     }
+
+    // Each protocol had one connection, and one `WRONGTYPE`.
     assert_eq!(node.metric("rumormill_redis_errors_total{kind=\"command\"}"), 2);
     assert_eq!(node.metric("rumormill_redis_connections_total{kind=\"accepted\"}"), 2);
     until("the connections are closed", || node.metric("rumormill_redis_clients") == 0);
-    assert_eq!(node.ask("PUT", "/keys/shared", "over HTTP").0 / 100, 2);
+
+    assert_eq!(node.status("PUT", "/keys/shared", "over HTTP") / 100, 2);
     let mut client = node.resp();
     assert_eq!(client.ask("GET shared"), "over HTTP");
+
     assert!(node.stop().success());
     assert_eq!(client.reply(), "closed");
 }
@@ -69,16 +77,22 @@ fn a_pipeline_reads_its_own_writes_and_survives_a_kill() {
         ("FLUSHDB", "+OK"),
         ("EXISTS flushed", ":0"),
     ]);
+
     // The process is killed with most of these commands still in flight.
     let mut client = node.resp();
     client.send("MULTI\r\nINCR x\r\nINCR y\r\nEXEC\r\n".repeat(2_000));
-    let acknowledged = (0..400).map(|_| client.reply()).last().unwrap();
-    drop(node);
+    // These are the four replies of each of the first 100 transactions.
+    let mut acknowledged = String::new();
+    for _ in 0..400 {
+        acknowledged = client.reply();
+    }
+    node.crash();
     assert_eq!(acknowledged, "[:100 :100]");
 
     let node = Node::with_redis("n1", &options);
     let mut client = node.resp();
-    let (x, y) = (client.ask("GET x"), client.ask("GET y"));
+    let x = client.ask("GET x");
+    let y = client.ask("GET y");
     assert!(x.parse::<u32>().unwrap() >= 100 && x == y, "{x} {y}");
     client.expect(&[("MGET a gone", "[2 $-1]"), ("HGETALL h", "[f v]"), ("PERSIST a", ":1"), ("DBSIZE", ":5")]);
 }
@@ -89,26 +103,33 @@ fn wait_counts_other_members_and_a_scan_can_change_nodes() {
     let second = Node::with_redis("n2", &[&first.join("n1")]);
     let mut clients = [first.resp(), second.resp()];
     until("the first node knows the second", || first.metric("rumormill_members") == 2);
+
     let names: BTreeSet<_> = (0..60).map(|number| format!("k{number}")).collect();
     assert!(clients[0].pipeline(names.iter().map(|name| format!("INCR {name}"))).iter().all(|reply| reply == ":1"));
     clients[0].expect(&[("WAIT 1 0", ":1"), ("WAIT 5 0", ":1")]);
-    let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
+
+    // The two nodes serve the pages in turns.
+    let mut cursor = "0".to_owned();
+    let mut seen = Vec::new();
     for page in 0.. {
         let client = &mut clients[page % 2];
         // A counter that becomes a plain string moves to another slot.
         client.expect(&[(&format!("SET k{} x", page * 7 % 60), "+OK"), ("WAIT 1 0", ":1")]);
+
         let reply = client.ask(&format!("SCAN {cursor} COUNT 7")).replace(['[', ']'], "");
         let mut words = reply.split_whitespace().map(str::to_owned);
         cursor = words.next().unwrap();
         seen.extend(words);
         if cursor == "0" {
+            // 60 keys need at least nine pages of 7.
             assert!(page >= 8);
             break;
         }
     }
     seen.sort();
     assert_eq!(seen, Vec::from_iter(names));
-    drop(second);
+
+    second.crash();
     clients[0].expect(&[("SET alone x", "+OK"), ("WAIT 1 50", ":0")]);
 }
 
@@ -122,6 +143,7 @@ fn a_node_refuses_what_its_cluster_is_not_ready_for() {
         ("INFO persistence", "# Persistence\r\nloading:1..."),
     ]);
     assert_eq!(waiting.metric("rumormill_feature_level"), 0);
+
     let older = Node::start("n1", &["--feature-level=0"]);
     let node = Node::with_redis("n2", &[&older.join("n1")]);
     node.resp().expect(&[("GET a", "$-1"), ("SET a 1", "-ERR this write needs feature level 1, but n1 ...")]);
@@ -133,6 +155,7 @@ fn a_token_is_the_password_and_every_command_checks_its_role() {
     let tokens = "read reader-0123456789\nadmin admin-0123456789\n";
     fs::write(folder.at("tokens"), format!("{tokens}write writer-0123456789")).unwrap();
     let node = Node::with_redis("n1", &["--tokens-file", &folder.at("tokens")]);
+
     node.resp().expect(&[
         ("GET a", "-NOAUTH ..."),
         ("HELLO 3", "-NOAUTH ..."),
@@ -146,8 +169,11 @@ fn a_token_is_the_password_and_every_command_checks_its_role() {
         ("AUTH admin-0123456789", "+OK"),
         ("FLUSHALL", "+OK"),
     ]);
+
+    // Only an authenticated client may send a long argument.
     let large = format!("*2\r\n$4\r\nECHO\r\n$20000\r\n{}", "x".repeat(20_000));
     node.resp().expect(&[(&large, "-ERR Protocol error: unauthenticated bulk length...")]);
+
     let mut writer = node.resp();
     writer.expect(&[
         ("AUTH default writer-0123456789", "+OK"),
@@ -157,6 +183,7 @@ fn a_token_is_the_password_and_every_command_checks_its_role() {
         ("FLUSHDB", "+OK"),
         ("FLUSHALL", "-NOPERM ..."),
     ]);
+
     fs::write(folder.at("tokens"), tokens).unwrap();
     until("the token is revoked", || writer.ask("SET a 1").starts_with("-NOAUTH"));
 }
@@ -169,6 +196,7 @@ fn tls_uses_the_certificate_of_https() {
         .unwrap();
     let node = Node::with_redis("n1", &["--config", &folder.at("node.toml")]);
     node.resp().expect(&[("PING", "-ERR this port requires TLS...")]);
+
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&chain).unwrap()).unwrap();
     let config = rustls::ClientConfig::builder_with_provider(provider().into());
@@ -177,6 +205,7 @@ fn tls_uses_the_certificate_of_https() {
     config.alpn_protocols = vec![b"redis".to_vec()];
     let tls = rustls::ClientConnection::new(Arc::new(config), "127.0.0.1".try_into().unwrap());
     let mut client = Resp(BufReader::new(rustls::StreamOwned::new(tls.unwrap(), node.resp().0.into_inner())));
+
     until("the node has caught up", || client.ask("PING") == "+PONG");
     let value = "v".repeat(60_000);
     client.expect(&[(&format!("SET a {value}"), "+OK"), ("MGET a a a", &format!("[{value} {value} {value}]"))]);
@@ -200,7 +229,9 @@ fn unsafe_or_incomplete_options_exit_with_2() {
 #[test]
 fn the_first_refusal_of_each_command_is_logged_with_its_remedy() {
     let node = Node::with_redis("n1", &[]);
+
     node.resp().pipeline(["EVAL secret 0", "EVAL secret 0", "NOSUCH secret", "SET lock secret NX"]);
+
     let mut refusals = Vec::new();
     until("the last refusal is logged", || {
         refusals.extend(node.log.lock().unwrap().try_iter().filter(|line| line.contains("refused the Redis command")));
@@ -217,18 +248,24 @@ fn watch_sees_the_writes_of_other_nodes_and_loses_no_update_with_a_disk() {
     let first = Node::with_redis("n1", &["--redis-local-nx=*", "--data-dir", &folder.at("data")]);
     let second = Node::with_redis("n2", &[&first.join("n1")]);
     until("the second node knows the first", || second.metric("rumormill_members") == 2);
+
     let mut client = first.resp();
     client.expect(&[("WATCH n", "+OK")]);
     second.resp().expect(&[("SET n 0", "+OK"), ("WAIT 1 0", ":1")]);
     client.expect(&[("MULTI", "+OK"), ("SET n 100", "+QUEUED"), ("EXEC", "*-1")]);
+
+    // Four clients add 10 each, and retry after every conflict.
     std::thread::scope(|scope| {
         for mut client in [(); 4].map(|()| first.resp()) {
             scope.spawn(move || {
-                let mut increment = || {
+                let mut added = 0;
+                while added < 10 {
                     let value: u32 = client.pipeline(["WATCH n", "GET n"])[1].parse().unwrap();
-                    client.pipeline(["MULTI", &format!("SET n {}", value + 1), "EXEC"])[2] == "[+OK]"
-                };
-                (0..10).for_each(|_| while !increment() {});
+                    let replies = client.pipeline(["MULTI", &format!("SET n {}", value + 1), "EXEC"]);
+                    if replies[2] == "[+OK]" {
+                        added += 1;
+                    }
+                }
             });
         }
     });

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use rumormill_net::identity::new_secret;
 
-use crate::support::{Folder, Node, Signal, binary, output, until};
+use crate::support::{Folder, Node, Signal, binary, certificate, output, until};
 
 /// The index of each member's secret in this node's list.
 fn secrets(node: &Node, members: &[&str]) -> Vec<u64> {
@@ -16,14 +16,18 @@ fn secrets(node: &Node, members: &[&str]) -> Vec<u64> {
 #[test]
 fn the_secret_can_be_rotated_in_a_running_cluster() {
     let folder = Folder::new("secrets");
-    let (old, new) = (new_secret(), new_secret());
+    let old = new_secret();
+    let new = new_secret();
     let file = |name: &str| folder.at(name);
     let names = ["n1", "n2", "n3"];
     let write = |name: &str, text: &str| {
         fs::write(file(name), text).unwrap();
         fs::set_permissions(file(name), fs::Permissions::from_mode(0o600)).unwrap();
     };
-    names.iter().for_each(|name| write(name, &old));
+    for name in names {
+        write(name, &old);
+    }
+
     let start = |name: &str, joins: &[String]| {
         let path = file(name);
         let mut options: Vec<&str> = vec!["--secret-file", &path];
@@ -33,41 +37,36 @@ fn the_secret_can_be_rotated_in_a_running_cluster() {
     let one = start("n1", &[]);
     let joins = [one.join("n1")];
     let nodes = [start("n2", &joins), start("n3", &joins), one];
-    let all_hold = |value: &str| {
+
+    let assert_replicates = |value: &str| {
         nodes[0].answers(&[("PUT", "/keys/a", value, 200, "")]);
-        let holds = |node: &Node| node.ask("GET", "/keys/a", "") == (200, value.to_owned());
-        until("all nodes have it", || nodes.iter().all(holds));
+        let stores_value = |node: &Node| node.ask("GET", "/keys/a", "") == (200, value.to_owned());
+        until("all nodes have it", || nodes.iter().all(stores_value));
     };
     until("all are members", || nodes.iter().all(|node| secrets(node, &names) == [1, 1, 1]));
-    all_hold("before");
-    // For each step: the file written on all nodes, and the line that all of them use afterwards.
-    for (step, text, line) in [
-        ("the new one is accepted", format!("{old}\n{new}\n"), 1),
-        ("the new one is used", format!("{new}\n{old}\n"), 1),
-        ("the old one is gone", format!("{new}\n"), 1),
+    assert_replicates("before");
+
+    // Each step has the file for all nodes. Afterwards, all of them use its first line.
+    for (step, text) in [
+        ("the new one is accepted", format!("{old}\n{new}\n")),
+        ("the new one is used", format!("{new}\n{old}\n")),
+        ("the old one is gone", format!("{new}\n")),
     ] {
         for (name, node) in ["n2", "n3", "n1"].iter().zip(&nodes) {
             write(name, &text);
             node.signal(Signal::HUP);
-            all_hold(&format!("{step} {name}"));
+            assert_replicates(&format!("{step} {name}"));
         }
-        until(step, || nodes.iter().all(|node| secrets(node, &names) == [line; 3]));
+        until(step, || nodes.iter().all(|node| secrets(node, &names) == [1, 1, 1]));
     }
+
     // An invalid file changes nothing.
     write("n1", "short");
     nodes[2].signal(Signal::HUP);
-    all_hold("after");
-    let late = Node::start_with_secret("n4", &old, &joins.iter().map(String::as_str).collect::<Vec<_>>());
-    until("the old secret opens nothing", || late.ask("GET", "/ready", "").1.contains("secret"));
-}
+    assert_replicates("after");
 
-/// Copies a self-signed certificate for 127.0.0.1 and its key, and returns their paths. It is valid until 2119.
-pub(crate) fn certificate(folder: &Folder, name: &str) -> (String, String) {
-    let copy = |file: String| {
-        fs::copy(format!("{}/tests/certificates/{file}", env!("CARGO_MANIFEST_DIR")), folder.at(&file)).unwrap();
-        folder.at(&file)
-    };
-    (copy(format!("{name}.pem")), copy(format!("{name}.key")))
+    let late = Node::start_with_secret("n4", &old, &joins.iter().map(String::as_str).collect::<Vec<_>>());
+    until("the old secret opens nothing", || late.body("GET", "/ready", "").contains("secret"));
 }
 
 #[test]
@@ -80,6 +79,7 @@ fn https_reloads_its_certificate() {
         let output = binary(&["ctl", "--node", &address, "counter"]).env("SSL_CERT_FILE", trusted).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
+
     assert_eq!(ask(&chain), "0\n");
     let (status, answer) = node.ask("GET", "/counter", "");
     assert!(status == 400 && answer.contains("requires https"), "{answer}");
@@ -90,6 +90,7 @@ fn https_reloads_its_certificate() {
     fs::copy(&second_key, &key).unwrap();
     until("the second certificate is in force", || ask(&second) == "0\n");
 
+    // A node does not start with unusable files.
     let [repeated, old, explicit] =
         ["repeated-extension", "version-1", "explicit-curve"].map(|it| certificate(&folder, it));
     for (chain, key, why) in [
@@ -117,6 +118,7 @@ fn certificates_and_keys_may_have_a_byte_order_mark_and_trailing_blanks() {
         let (chain, key) = certificate(&folder, "first");
         fs::write(&node_key, new_secret() + "\n").unwrap();
         let public_key = output(&["public-key", &node_key]).stdout;
+
         for path in [&chain, &key, &node_key] {
             fs::write(path, mark.to_owned() + &fs::read_to_string(path).unwrap().replace('\n', line_end)).unwrap();
         }
@@ -133,7 +135,9 @@ fn certificates_and_keys_may_have_a_byte_order_mark_and_trailing_blanks() {
 #[test]
 fn exit_codes_distinguish_not_found_from_failure() {
     let node = Node::start("n1", &[]);
-    let (there, nowhere) = (node.http.to_string(), "127.0.0.1:1");
+    let there = node.http.to_string();
+    let nowhere = "127.0.0.1:1";
+
     for (address, command, code) in [
         (&*there, "put a 1", 0),
         (&there, "get a", 0),
@@ -165,11 +169,13 @@ fn effective_options_are_shown_with_their_origin() {
         (found["value"].as_str().unwrap_or("none").to_owned(), found["from"].as_str().unwrap().to_owned())
     };
     let is = |value: &str, from: &str| (value.to_owned(), from.to_owned());
+
     assert_eq!(option("max-keys"), is("1000", "--config"));
     assert_eq!(option("fanout"), is("4", "--fanout"));
     assert_eq!(option("max-values"), is("1048576", "default"));
     assert_eq!(option("strategy"), is("relay", "default"));
     assert_eq!(option("data-dir"), is("none", "default"));
+
     let line = r#"{"src":"c1","dest":"n1","body":{"type":"configure","msg_id":1,"fanout":7}}"#;
     node.answers(&[("POST", "/lines", line, 200, "configure_ok")]);
     assert_eq!(option("fanout"), is("7", "a configure request"));
@@ -227,9 +233,11 @@ fn no_error_quotes_a_secret() {
                 _ => command.arg(expand(word)),
             };
         }
+
         let done = command.env("RUMORMILL_NAME", "n1").current_dir(&folder.0).output().unwrap();
         let text = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
-        if text.contains(&secret) || text.contains(decimal.trim_matches(['[', ']'])) || !text.contains(expected) {
+        let is_quoted = text.contains(&secret) || text.contains(decimal.trim_matches(['[', ']']));
+        if is_quoted || !text.contains(expected) {
             failures.push(format!("{line} => {text}"));
         }
     }

@@ -26,7 +26,9 @@ fn the_page_agrees_with_dbsize_info_and_the_metrics() {
         ("SELECT 2", "+OK"),
         ("SADD tags a b c", ":3"),
     ]);
-    let (page, info) = (node.ask("GET", "/", "").1, client.ask("INFO"));
+
+    let page = node.body("GET", "/", "");
+    let info = client.ask("INFO");
     for (term, expected) in [
         ("Keys", "4 db0: 3 · db2: 1"),
         ("Redis clients", "1"),
@@ -37,6 +39,7 @@ fn the_page_agrees_with_dbsize_info_and_the_metrics() {
         assert_eq!(figure(&page, term), expected);
     }
     assert!(!page.to_lowercase().contains("unnamed") && !page.contains("Store entries"), "{page}");
+
     assert!(info.contains("keyspace_hits:3\r\nkeyspace_misses:1\r\n"), "{info}");
     let series = ["keys", "redis_lookups_total{kind=\"hit\"}", "redis_lookups_total{kind=\"miss\"}"];
     assert_eq!(series.map(|series| node.metric(&format!("rumormill_{series}"))), [4, 3, 1]);
@@ -51,8 +54,13 @@ fn the_page_counts_evictions_and_writes_to_a_full_store() {
         ("noeviction", "Refusals", "rumormill_refused_full_writes_total{kind=\"store\"}"),
     ] {
         let node = Node::start("n1", &["--max-memory", "32MiB", "--feature-level", "1", "--eviction", policy]);
-        (0..150).for_each(|key| drop(node.ask("PUT", &format!("/keys/{key}"), &value)));
-        let (shown, count) = (figure(&node.ask("GET", "/", "").1, term), node.metric(series));
+        // These 9 MB exceed the store's share of the budget.
+        for key in 0..150 {
+            node.ask("PUT", &format!("/keys/{key}"), &value);
+        }
+
+        let shown = figure(&node.body("GET", "/", ""), term);
+        let count = node.metric(series);
         assert!(count > 0 && shown.split(' ').next() == Some(&count.to_string()), "{shown}, {count}");
     }
 }

@@ -61,7 +61,7 @@ fn the_unit_and_its_drop_in_pass_the_secret_and_the_tokens() {
     // The node has a peer port, so it would not start without its secret.
     let node = Node::start_with_variables("n1", &[], &variables);
 
-    assert_eq!(node.ask("PUT", "/keys/a", "b").0, 401);
+    assert_eq!(node.status("PUT", "/keys/a", "b"), 401);
 }
 
 #[test]

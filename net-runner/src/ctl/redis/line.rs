@@ -159,11 +159,14 @@ mod tests {
 
     #[test]
     fn a_line_has_the_time_that_is_left_when_it_is_sent() {
-        let (key, now) = (Key { database: 2, name: b"\xff".into() }, Instant::now());
+        let key = Key { database: 2, name: b"\xff".into() };
+        let now = Instant::now();
         let strings = [b"a\"".to_vec(), b"inf".to_vec(), b"\0".to_vec(), b"1.5".to_vec()];
         let line = Line::take(&key, Kind::SortedSet, &mut &strings[..], Some(now + Duration::from_secs(5)));
+
         let mut body = Vec::new();
         line.write_to(&mut body, now + Duration::from_secs(2));
+
         let entries = json!([{"value": "a\"", "score": "inf"}, {"value_base64": "AA==", "score": "1.5"}]);
         let expected = json!({"type": "zset", "db": 2, "name_base64": "/w==", "entries": entries, "ttl_ms": 3_000});
         assert_eq!(serde_json::from_slice::<Value>(&body).unwrap(), expected);

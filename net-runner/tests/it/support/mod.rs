@@ -1,5 +1,7 @@
 //! Real processes, and a hand-written HTTP client that can also send invalid requests.
 
+pub(crate) mod ctl;
+pub(crate) mod events;
 pub(crate) mod resp;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -12,6 +14,8 @@ use std::time::{Duration, Instant};
 
 pub(crate) use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
+#[cfg(target_os = "linux")]
+use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
 
 pub(crate) const SECRET: &str = "a secret that only a test uses";
@@ -40,6 +44,16 @@ impl Drop for Folder {
     }
 }
 
+/// Copies a self-signed certificate for 127.0.0.1 and its key, and returns their paths. It is valid until 2119.
+pub(crate) fn certificate(folder: &Folder, name: &str) -> (String, String) {
+    let copy = |file: String| {
+        let source = format!("{}/tests/certificates/{file}", env!("CARGO_MANIFEST_DIR"));
+        std::fs::copy(source, folder.at(&file)).unwrap();
+        folder.at(&file)
+    };
+    (copy(format!("{name}.pem")), copy(format!("{name}.key")))
+}
+
 /// The binary with these options and no others.
 pub(crate) fn binary(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rumormill-net"));
@@ -55,6 +69,7 @@ pub(crate) fn limited(statements: &str, command: &Command) -> Command {
         "import json, os, sys; from resource import *; from signal import *; signal(SIGXFSZ, SIG_DFL); {statements}; \
          os.execve(sys.argv[2], sys.argv[2:], json.loads(sys.argv[1]))"
     );
+
     let mut python = Command::new("python3");
     python.args(["-c", &script, &Value::from_iter(variables).to_string()]);
     python.arg(command.get_program()).args(command.get_args()).stdin(Stdio::null());
@@ -102,18 +117,23 @@ impl Node {
         let usual = ["--name", name, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "info"];
         let mut command = binary(&usual);
         let mut process = command.args(more).envs(variables.iter().copied()).stderr(Stdio::piped()).spawn().unwrap();
-        let log = BufReader::new(process.stderr.take().unwrap());
-        let (sender, listens) = mpsc::channel();
+
         // The log is drained so that the node never blocks on it.
+        let log = BufReader::new(process.stderr.take().unwrap());
+        let (sender, lines) = mpsc::channel();
         thread::spawn(move || {
             for line in log.lines().map_while(Result::ok) {
                 eprintln!("{line}");
                 let _ = sender.send(line);
             }
         });
-        let (mut gossip, mut http, mut redis) = (None, None, None);
+
+        // The system chooses the ports, and the node logs the one for HTTP last.
+        let mut gossip = None;
+        let mut http = None;
+        let mut redis = None;
         while http.is_none() {
-            let line = listens.recv_timeout(TIMEOUT).expect("the node logs its listen addresses");
+            let line = lines.recv_timeout(TIMEOUT).expect("the node logs its listen addresses");
             let mut words = line.split_whitespace();
             if line.contains("serving Redis clients at ") {
                 redis = words.find_map(|word| word.split_once("://")?.1.parse().ok());
@@ -122,7 +142,7 @@ impl Node {
                 http = words.find_map(|word| word.split_once("://")?.1.parse().ok());
             }
         }
-        Self { process, gossip: gossip.unwrap(), http: http.unwrap(), redis, log: listens.into() }
+        Self { process, gossip: gossip.unwrap(), http: http.unwrap(), redis, log: lines.into() }
     }
 
     /// The option that makes another node join this one.
@@ -141,17 +161,35 @@ impl Node {
         self.ask_with(method, path, "", body)
     }
 
+    /// Sends a request, and returns only the status.
+    pub(crate) fn status(&self, method: &str, path: &str, body: &str) -> u16 {
+        self.ask(method, path, body).0
+    }
+
+    /// Sends a request, and returns only the body.
+    pub(crate) fn body(&self, method: &str, path: &str, body: &str) -> String {
+        self.ask(method, path, body).1
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.status("GET", "/ready", "") == 200
+    }
+
+    /// Like [`ask`](Self::ask), with further header lines. The status is 0 if there is no response.
     pub(crate) fn ask_with(&self, method: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
         let mut stream = self.connect();
-        let (host, len) = (self.http, body.len());
+        let host = self.http;
+        let len = body.len();
         let head = format!(
             "{method} {path} HTTP/1.1\r\nhost: {host}\r\ncontent-length: {len}\r\nconnection: close\r\n{headers}\r\n"
         );
         // The node may reject a long body before all of it is sent.
         let _ = stream.write_all(format!("{head}{body}").as_bytes());
+
         let mut answer = Vec::new();
         let _ = stream.read_to_end(&mut answer);
         let answer = String::from_utf8(answer).unwrap();
+
         let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
         (status, body.to_owned())
@@ -171,12 +209,12 @@ impl Node {
     }
 
     pub(crate) fn json(&self, path: &str) -> Value {
-        serde_json::from_str(&self.ask("GET", path, "").1).unwrap()
+        serde_json::from_str(&self.body("GET", path, "")).unwrap()
     }
 
     /// The value of a series of `/metrics`.
     pub(crate) fn metric(&self, series: &str) -> u64 {
-        let (_, text) = self.ask("GET", "/metrics", "");
+        let text = self.body("GET", "/metrics", "");
         let line = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
         line.unwrap_or_else(|| panic!("{series} is not in\n{text}")).parse().unwrap()
     }
@@ -187,6 +225,7 @@ impl Node {
             let ps = Command::new("ps").args(["-o", "rss=", "-p", &self.process.id().to_string()]).output().unwrap();
             return String::from_utf8_lossy(&ps.stdout).trim().parse::<u64>().unwrap() * 1_024;
         }
+
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.id())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1_024
@@ -194,6 +233,23 @@ impl Node {
 
     pub(crate) fn signal(&self, signal: Signal) {
         kill(&self.process, signal);
+    }
+
+    /// Makes a write fail if it would take a file beyond this size, as a full disk does.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn limit_file_bytes(&self, bytes: u64) {
+        let limit = Rlimit { current: Some(bytes), ..getrlimit(Resource::Fsize) };
+        prlimit(Some(Pid::from_child(&self.process)), Resource::Fsize, limit).unwrap();
+    }
+
+    #[cfg(target_os = "linux")]
+    pub(crate) fn lift_file_limit(&self) {
+        prlimit(Some(Pid::from_child(&self.process)), Resource::Fsize, getrlimit(Resource::Fsize)).unwrap();
+    }
+
+    /// Sends SIGKILL and waits for the exit.
+    pub(crate) fn crash(self) {
+        drop(self);
     }
 
     /// Sends SIGTERM and waits for the exit.
@@ -211,9 +267,9 @@ impl Drop for Node {
 }
 
 /// Waits until a condition holds.
-pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(began.elapsed() < TIMEOUT, "timed out waiting until: {what}");
         thread::sleep(Duration::from_millis(20));
     }

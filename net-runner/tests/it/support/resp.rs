@@ -13,10 +13,8 @@ impl Node {
     /// Starts a node that serves Redis clients, and waits until it is ready.
     pub(crate) fn with_redis(name: &str, more: &[&str]) -> Self {
         let node = Self::start(name, &[&[REDIS], more].concat());
-        until("the node is ready", || {
-            // With TLS, this plain request gets 400.
-            node.ask("GET", "/ready", "").0 != 503
-        });
+        // With TLS, this plain request gets 400 instead of 200.
+        until("the node is ready", || node.status("GET", "/ready", "") != 503);
         node
     }
 
@@ -38,6 +36,7 @@ impl<S: Read + Write> Resp<S> {
         if self.0.read_line(&mut line).unwrap() == 0 {
             return "closed".into();
         }
+
         match (&line[..1], line[1..].trim_end().parse::<usize>()) {
             ("$", Ok(len)) => {
                 let mut bytes = vec![0; len + 2];
@@ -64,8 +63,13 @@ impl<S: Read + Write> Resp<S> {
     /// Sends commands in one write, and expects each reply. `...` stands for any rest.
     #[track_caller]
     pub(crate) fn expect(&mut self, cases: &[(&str, &str)]) {
-        for ((command, expected), reply) in cases.iter().zip(self.pipeline(cases.iter().map(|(command, _)| command))) {
-            let is_expected = expected.strip_suffix("...").map_or(reply == *expected, |start| reply.starts_with(start));
+        let replies = self.pipeline(cases.iter().map(|(command, _)| command));
+
+        for ((command, expected), reply) in cases.iter().zip(replies) {
+            let is_expected = match expected.strip_suffix("...") {
+                Some(start) => reply.starts_with(start),
+                None => reply == *expected,
+            };
             assert!(is_expected, "{command}: {reply}, not {expected}");
         }
     }
