@@ -39,10 +39,12 @@ async fn one_member_postpones_the_switch_until_it_allows_it() {
     new.map::<u8>("map").insert("key", &1).copies(2).await.unwrap();
     sleep(MINUTE).await;
     assert_eq!(metric(&new, "feature_level").await, 0);
+
     old.stop().await.unwrap();
     let upgraded = joined(network.builder("old")).await;
     sleep(5 * SECOND).await;
-    assert_eq!((metric(&new, "feature_level").await, metric(&upgraded, "feature_level").await), (2, 2));
+    assert_eq!(metric(&new, "feature_level").await, 2);
+    assert_eq!(metric(&upgraded, "feature_level").await, 2);
     assert_eq!(upgraded.map::<u8>("map").get("key").unwrap(), Some(1));
 }
 
@@ -50,8 +52,10 @@ async fn one_member_postpones_the_switch_until_it_allows_it() {
 async fn a_level_0_node_reports_why_it_cannot_join() {
     let network = Network::new();
     let [a, ..] = &small_cluster(&network).await;
+
     let old = network.builder("old").feature_level(0).start().await.unwrap();
     let why = old.joined(10 * SECOND).await.unwrap_err().to_string();
+
     assert!(why.contains("is at feature level 2, and old allows only level 0"), "{why}");
     assert_eq!(a.members().len(), 3);
 }
@@ -60,6 +64,8 @@ async fn a_level_0_node_reports_why_it_cannot_join() {
 async fn a_lone_diskless_node_awaits_former_peers_before_switching() {
     let node = joined(Network::new().builder("restarted")).await;
     node.map::<u8>("map").insert("key", &1).await.unwrap();
+
+    // It waits for 30 s.
     sleep(29 * SECOND).await;
     assert_eq!(metric(&node, "feature_level").await, 0);
     sleep(2 * SECOND).await;
@@ -74,6 +80,8 @@ async fn ttl_keys_cycle_through_a_small_store_with_a_member_down() {
     sessions.insert("logged out", &1).copies(3).await.unwrap();
     let mut changes = c.map::<u8>("sessions").watch();
     assert_eq!(changes.next().await.unwrap().value.unwrap(), Some(1));
+
+    // Ten times the store's capacity passes through it while `c` misses a deletion.
     network.cut_off(&c);
     sessions.remove("logged out").await.unwrap();
     for key in 0..1_000 {
@@ -81,9 +89,11 @@ async fn ttl_keys_cycle_through_a_small_store_with_a_member_down() {
         sleep(SECOND / 20).await;
     }
     sessions.insert("live", &1).await.unwrap();
+
     network.heal(&c);
     let deleted = async { while changes.next().await.unwrap().key != "logged out" {} };
     tokio::time::timeout(MINUTE, deleted).await.expect("the watch should report the deletion");
+
     sleep(MINUTE).await;
     for node in [a, b, c] {
         let keys: Vec<_> = node.map::<u8>("sessions").iter().map(|entry| entry.unwrap().0).collect();
@@ -105,7 +115,8 @@ async fn overfill(nodes: &[Node; 3], ttl: Duration) {
 async fn assert_empty_and_writable(nodes: &[Node; 3]) {
     for node in nodes {
         node.map::<u8>("new").insert(node.name(), &1).await.unwrap();
-        assert_eq!((node.map::<u8>("sessions").len(), node.is_ready()), (0, true), "{}", node.name());
+        assert_eq!(node.map::<u8>("sessions").len(), 0, "{}", node.name());
+        assert!(node.is_ready(), "{}", node.name());
     }
 }
 
@@ -123,6 +134,7 @@ async fn an_overfilled_cluster_recovers_when_all_keys_are_removed() {
     let network = Network::new();
     let nodes = small_cluster(&network).await;
     overfill(&nodes, 1_000 * MINUTE).await;
+
     for node in &nodes {
         let map = node.map::<u8>("sessions");
         for entry in map.iter() {
@@ -130,21 +142,26 @@ async fn an_overfilled_cluster_recovers_when_all_keys_are_removed() {
         }
     }
     sleep(MINUTE).await;
+
     assert_empty_and_writable(&nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_millisecond_deadline_survives_restarts_and_joins() {
-    let (network, folder) = (Network::new(), Folder::new("deadline"));
+    let network = Network::new();
+    let folder = Folder::new("deadline");
     let start = async || joined(network.builder("one").data_dir(&folder.0)).await;
     let one = start().await;
     let map = one.map::<u8>("map");
     map.insert_with_ttl("long", &1, MINUTE).await.unwrap();
     map.insert_with_ttl("short", &1, SECOND / 4).await.unwrap();
+
     sleep(Duration::from_millis(240)).await;
     assert!(map.contains_key("short"));
     sleep(Duration::from_millis(20)).await;
     assert!(!map.contains_key("short"));
+
+    // Neither the restart nor the join after half a minute restarts the TTL.
     sleep(30 * SECOND).await;
     one.stop().await.unwrap();
     let nodes = [start().await, joined(network.builder("two")).await];
@@ -156,14 +173,17 @@ async fn a_millisecond_deadline_survives_restarts_and_joins() {
 
 #[tokio::test(start_paused = true)]
 async fn the_last_member_to_stop_persists_received_writes() {
-    let (network, folder) = (Network::new(), Folder::new("last"));
+    let network = Network::new();
+    let folder = Folder::new("last");
     let last = joined(network.builder("last").data_dir(&folder.0)).await;
     let writer = joined(network.builder("writer")).await;
     sleep(5 * SECOND).await;
+
     writer.map::<u8>("map").insert("key", &1).copies(2).await.unwrap();
     network.kill(&writer);
     sleep(SECOND / 100).await;
     last.stop().await.unwrap();
+
     let last = network.builder("last").data_dir(&folder.0).start().await.unwrap();
     assert_eq!(last.map::<u8>("map").get("key").unwrap(), Some(1));
 }
@@ -174,10 +194,12 @@ async fn a_reset_removes_what_it_has_seen_while_another_member_counts() {
     let nodes = small_cluster(&network).await;
     let [a, b, _] = &nodes;
     b.counter("hits").add(100).copies(3).await.unwrap();
+
     network.cut_off(b);
     b.counter("hits").add(1).await.unwrap();
     a.counter("hits").reset().await.unwrap();
     assert_eq!(a.counter("hits").get(), 0);
+
     network.heal(b);
     network.settled().await;
     assert_eq!(nodes.each_ref().map(|node| node.counter("hits").get()), [1; 3]);
@@ -196,13 +218,17 @@ async fn departed_instances_add_little_to_the_cost_of_a_join() {
             node.leave().await.unwrap();
         }
         sleep(5 * MINUTE).await;
+
         for user in 0..7_000 {
             first.counter(&format!("user {user}")).add(1).await.unwrap();
         }
+
         let new = start("new").await;
         assert_eq!(new.counter("user 6999").get(), 1);
         metric(&new, "entries_applied_total").await + metric(&new, "entries_known_total").await
     }
-    let (before, after) = (entries_of_join_after(0).await, entries_of_join_after(70).await);
+
+    let before = entries_of_join_after(0).await;
+    let after = entries_of_join_after(70).await;
     assert!(after < before + before / 4, "{before} entries before, {after} after");
 }

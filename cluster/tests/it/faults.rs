@@ -9,7 +9,7 @@ use rumormill_cluster::{Builder, Error, Node};
 use tokio::time::sleep;
 use tower::ServiceExt as _;
 
-use crate::{Folder, MINUTE, SECOND};
+use crate::{Folder, MINUTE, SECOND, log_to};
 
 async fn joined(builder: Builder) -> Node {
     let node = builder.start().await.expect("the node should start");
@@ -34,19 +34,26 @@ async fn writes_succeed_after_an_evicted_durable_member_returns() {
     let attempts =
         std::env::var("RUMORMILL_ATTEMPTS").map_or(12, |count| count.parse().expect("the value should be a number"));
     for attempt in 0..attempts {
-        let (network, folder) = (Network::new(), Folder::new(&format!("epoch-{attempt}")));
+        let network = Network::new();
+        let folder = Folder::new(&format!("epoch-{attempt}"));
         let one = joined(network.builder("one").forget_after(MINUTE)).await;
         let _two = joined(network.builder("two").forget_after(MINUTE)).await;
         let back = joined(network.builder("back").forget_after(MINUTE).data_dir(&folder.0)).await;
         let map = back.map::<u32>("map");
         for value in 0..5_000 {
             let write = map.insert("key", &value);
-            if value % 100 == 99 { write.await.expect("the write should succeed") } else { write.detach() }
+            if value % 100 == 99 {
+                write.await.expect("the write should succeed");
+            } else {
+                write.detach();
+            }
         }
         network.settled().await;
+
         network.cut_off(&back);
         sleep(2 * MINUTE).await;
         assert_eq!(one.members().len(), 2, "the partitioned node should have been evicted");
+
         network.heal(&back);
         // It keeps writing and counting until it has rejoined.
         for step in (0..20_000).take_while(|_| one.members().len() < 3) {
@@ -61,8 +68,10 @@ async fn writes_succeed_after_an_evicted_durable_member_returns() {
                 tokio::time::advance(Duration::from_millis(20)).await;
             }
         }
+
         sleep(MINUTE).await;
         assert_eq!(one.members().len(), 3, "the evicted node should have rejoined");
+
         let written = map.insert("later", &1).await;
         let shown = one.map::<u32>("map").get("later");
         assert!(written.is_ok(), "attempt {attempt}: {written:?}, although another member shows {shown:?}");
@@ -74,6 +83,7 @@ async fn additions_rejected_out_of_order_all_fail() {
     let node = joined(Network::new().builder("one").max_keys(1)).await;
     node.map::<u8>("map").insert("the only key", &1).await.expect("the first key should fit");
     let counter = node.counter("counter");
+
     let first = counter.add(1);
     sleep(SECOND).await;
     assert!(matches!(counter.add(1).await, Err(Error::Full { .. })));
@@ -86,9 +96,11 @@ async fn insert_then_remove_leaves_no_element_with_a_disk() {
     let folder = Folder::new("remove");
     let node = joined(Network::new().builder("one").data_dir(&folder.0)).await;
     let set = node.set_of::<u8>("set");
+
     set.insert(&1).detach();
     set.remove(&1).await.expect("the removal should succeed");
     sleep(SECOND).await;
+
     assert!(!set.contains(&1));
 }
 
@@ -97,15 +109,18 @@ async fn fill_then_clear_leaves_an_empty_set_with_a_disk() {
     let folder = Folder::new("clear");
     let node = joined(Network::new().builder("one").data_dir(&folder.0)).await;
     let set = node.set_of::<u8>("set");
+
     set.insert(&1).detach();
     set.clear().await.expect("the clear should succeed");
     sleep(SECOND).await;
+
     assert_eq!(set.len(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_counter_that_is_added_to_and_then_reset_is_zero() {
     let [node] = Network::new().start(["one"]).await;
+
     let mut wrong = 0;
     for round in 0..100 {
         let counter = node.counter(&format!("counter {round}"));
@@ -114,6 +129,7 @@ async fn a_counter_that_is_added_to_and_then_reset_is_zero() {
         sleep(SECOND).await;
         wrong += counter.get();
     }
+
     assert_eq!(wrong, 0, "all 100 counters should be 0 after the reset");
 }
 
@@ -122,13 +138,17 @@ async fn a_non_evicting_member_connects_after_another_is_killed() {
     let network = Network::new();
     let start = |name| network.builder(name).forget_after(Duration::MAX);
     let _a = joined(start("a")).await;
-    let (b, c) = (joined(start("b")).await, joined(start("c")).await);
+    let b = joined(start("b")).await;
+    let c = joined(start("c")).await;
     sleep(MINUTE).await;
+
     network.kill(&c);
     sleep(MINUTE).await;
     let c = joined(start("c")).await;
     sleep(MINUTE).await;
-    let (live, ready) = (status_of(&b, "/live").await, status_of(&b, "/ready").await);
+
+    let live = status_of(&b, "/live").await;
+    let ready = status_of(&b, "/ready").await;
     assert!(
         reaches(&b, "c") && reaches(&c, "b"),
         "not connected; b reports /live {live}, /ready {ready}, is_ready {}",
@@ -146,6 +166,7 @@ async fn reading_names_that_nobody_has_written_keeps_no_memory() {
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("the value should be a number") / 1_024
     }
+
     // Other tests allocate in this process too, so the test runs itself again in its own process.
     if std::env::var_os("RUN_ALONE").is_none() {
         let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
@@ -155,6 +176,7 @@ async fn reading_names_that_nobody_has_written_keeps_no_memory() {
         let output = String::from_utf8(crate::ports::run_child(&mut alone).await.stdout).unwrap();
         return assert!(output.contains("1 passed"), "{output}");
     }
+
     let [node] = Network::new().start(["one"]).await;
     type IsEmpty<'a> = &'a dyn Fn(&str) -> bool;
     let kinds: [(&str, IsEmpty<'_>); 3] = [
@@ -162,6 +184,7 @@ async fn reading_names_that_nobody_has_written_keeps_no_memory() {
         ("maps", &|name| node.map::<u8>(name).is_empty()),
         ("sets", &|name| node.set_of::<u8>(name).is_empty()),
     ];
+
     let mut grown = Vec::new();
     for (kind, is_empty) in kinds {
         let before = resident_mib();
@@ -173,6 +196,7 @@ async fn reading_names_that_nobody_has_written_keeps_no_memory() {
         }
         grown.push((kind, resident_mib().saturating_sub(before)));
     }
+
     assert!(grown.iter().all(|(_, mib)| *mib < 40), "300,000 names should take under 40 MiB: {grown:?}");
 }
 
@@ -180,6 +204,7 @@ async fn reading_names_that_nobody_has_written_keeps_no_memory() {
 async fn the_ready_endpoint_fails_after_set_ready_false() {
     let [node] = Network::new().start(["one"]).await;
     assert_eq!(status_of(&node, "/ready").await, 200);
+
     node.set_ready(false);
     sleep(SECOND).await;
     assert!(!node.is_ready());
@@ -191,7 +216,9 @@ async fn the_ready_endpoint_fails_after_set_ready_false() {
 async fn is_ready_and_the_ready_endpoint_agree_with_a_full_disk() {
     let folder = std::env::var("SMALL_DISK").expect("SMALL_DISK");
     let node = joined(Network::new().builder("one").data_dir(folder)).await;
-    let (map, value) = (node.map::<String>("map"), "x".repeat(50_000));
+    let map = node.map::<String>("map");
+    let value = "x".repeat(50_000);
+
     let mut key = 0;
     let why = loop {
         key += 1;
@@ -199,8 +226,10 @@ async fn is_ready_and_the_ready_endpoint_agree_with_a_full_disk() {
             break why;
         }
     };
+
     assert!(matches!(why, Error::Full { table: "disk", .. }), "{why:?}");
-    assert_eq!((node.is_ready(), status_of(&node, "/ready").await), (false, 503));
+    assert!(!node.is_ready());
+    assert_eq!(status_of(&node, "/ready").await, 503);
 }
 
 #[tokio::test(start_paused = true)]
@@ -209,6 +238,7 @@ async fn a_member_that_was_removed_does_not_report_a_full_table() {
     let [one, _two, three] = network.start(["one", "two", "three"]).await;
     one.remove_member("three").await.expect("the removal should succeed");
     sleep(MINUTE).await;
+
     let refused = [three.map::<u8>("map").insert("key", &1).await, three.counter("counter").add(1).await];
     assert!(refused.iter().all(|why| matches!(why, Err(Error::Stopped | Error::NotJoined(_)))), "{refused:?}");
 }
@@ -233,6 +263,7 @@ async fn a_key_with_the_longest_ttl_stays() {
 async fn debug_of_a_node_does_not_print_the_stored_data() {
     let [node] = Network::new().start(["one"]).await;
     node.map::<String>("sessions").insert("token-1234", "private value").await.expect("the write should succeed");
+
     let shown = format!("{node:?}");
     assert!(
         !shown.contains("token-1234") && !shown.contains("private value"),
@@ -245,18 +276,21 @@ async fn debug_of_a_node_does_not_print_the_stored_data() {
 async fn settled_waits_for_an_addition_that_nobody_awaits() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
+
     let mut early = 0;
     for round in 1..=100 {
         one.counter("counter").add(1);
         network.settled().await;
         early += u32::from(two.counter("counter").get() != round);
     }
+
     assert_eq!(early, 0, "`settled` should never return before the addition is replicated");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_killed_node_with_a_disk_can_be_started_again_immediately() {
-    let (network, folder) = (Network::new(), Folder::new("again"));
+    let network = Network::new();
+    let folder = Folder::new("again");
     let mut node = joined(network.builder("one").data_dir(&folder.0)).await;
     for round in 0..20 {
         node.map::<u8>("map").insert("key", &round).await.expect("the write should succeed");
@@ -267,13 +301,16 @@ async fn a_killed_node_with_a_disk_can_be_started_again_immediately() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_restarted_from_disk_accepts_writes_immediately() {
-    let (network, folder) = (Network::new(), Folder::new("at-once"));
+    let network = Network::new();
+    let folder = Folder::new("at-once");
     let [_other] = network.start(["other"]).await;
     let node = joined(network.builder("one").data_dir(&folder.0)).await;
     node.map::<u8>("map").insert("key", &1).copies(2).await.expect("the write should succeed");
     node.stop().await.expect("the node should stop cleanly");
+
     let node = network.builder("one").data_dir(&folder.0).start().await.expect("the node should restart");
-    let (shown, written) = (node.map::<u8>("map").get("key"), node.map::<u8>("map").insert("key", &2).await);
+    let shown = node.map::<u8>("map").get("key");
+    let written = node.map::<u8>("map").insert("key", &2).await;
     assert!(matches!((&shown, &written), (Ok(Some(1)), Ok(()))), "read: {shown:?}, write: {written:?}");
 }
 
@@ -282,15 +319,16 @@ async fn unobserved_failures_are_logged_once_a_minute() {
     let folder = Folder::new("log");
     std::fs::create_dir_all(&folder.0).unwrap();
     let log = std::fs::File::create(folder.0.join("log")).unwrap();
-    let _logs = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log).finish());
-    // With a single subscriber, `tracing` lets another test's thread disable a call site for all threads.
-    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
+    let _logs = log_to(tracing_subscriber::fmt().with_writer(log).finish());
     let node = joined(Network::new().builder("one").max_keys(1)).await;
     node.map::<u8>("map").insert("the only key", &1).await.unwrap();
+
+    // These 70 s of failures span two minutes.
     for _ in 0..70 {
         node.counter("counter").add(1);
         sleep(SECOND).await;
     }
+
     let log = std::fs::read_to_string(folder.0.join("log")).unwrap();
     assert_eq!(log.matches("was not awaited").count(), 2);
 }
@@ -312,6 +350,7 @@ async fn additions_to_many_counters_need_no_yield() {
         node.counter(&name.to_string()).add(1);
     }
     node.map::<u8>("map").insert("key", &1).await.unwrap();
+
     assert_eq!((0..20_000).map(|name| node.counter(&name.to_string()).get()).sum::<i64>(), 20_000);
 }
 
@@ -320,12 +359,15 @@ async fn extreme_arguments_do_not_panic() {
     let network = Network::new();
     let node = network.builder("one").start().await.unwrap();
     node.joined(Duration::MAX).await.unwrap();
+
     let written = node.map::<u8>("map").insert("key", &1).copies(usize::MAX).within(Duration::MAX).await;
     assert!(matches!(written, Err(Error::Unconfirmed { copies: 1, .. })), "{written:?}");
+
     let counter = node.counter("counter");
     counter.add(i64::MAX);
     assert!(matches!(counter.add(i64::MAX).await, Err(Error::Full { table: "counter", .. })));
     assert_eq!(counter.get(), i64::MAX);
+
     for builder in [network.builder("two").max_keys(usize::MAX), network.builder("two").max_text_bytes(usize::MAX)] {
         assert!(matches!(builder.start().await, Err(Error::Options(_))));
     }

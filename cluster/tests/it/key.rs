@@ -8,27 +8,35 @@ use tokio::time::sleep;
 
 use super::MINUTE;
 use super::joined;
-use super::typed::http;
+use super::typed::{Response, http};
 
 #[tokio::test(start_paused = true)]
 async fn partitioned_increments_add_up_and_expire_with_the_first_ttl() {
     let network = Network::new();
-    let (a, b) = (joined(network.builder("a")).await, joined(network.builder("b")).await);
-    let (here, there) = (a.key("hits").with_ttl(MINUTE), b.key("hits").with_ttl(MINUTE));
+    let a = joined(network.builder("a")).await;
+    let b = joined(network.builder("b")).await;
+    let here = a.key("hits").with_ttl(MINUTE);
+    let there = b.key("hits").with_ttl(MINUTE);
     let mut watch = here.watch();
     assert_eq!(there.increment(1).copies(2).await.unwrap(), 1);
+
     network.cut_off(&b);
     sleep(Duration::from_secs(10)).await;
-    assert_eq!((here.increment(2).await.unwrap(), there.increment(4).await.unwrap()), (3, 5));
-    let (status, _, problem) = http(&a, "POST", "/keys/hits?members=2", "8").await;
+    assert_eq!(here.increment(2).await.unwrap(), 1 + 2);
+    assert_eq!(there.increment(4).await.unwrap(), 1 + 4);
+    let Response { status, body: problem, .. } = http(&a, "POST", "/keys/hits?members=2", "8").await;
     assert!(status == 409 && String::from_utf8(problem).unwrap().contains("maybe-counted"));
+
     network.heal(&b);
     network.settled().await;
-    assert_eq!(there.count().await.unwrap(), 15);
-    assert!(here.ttl().await.unwrap().unwrap() <= Duration::from_secs(46));
+    assert_eq!(there.count().await.unwrap(), 1 + 2 + 4 + 8);
+    // The partition took 10 s, and the unconfirmed increment another 4 s.
+    assert!(here.ttl().await.unwrap().unwrap() <= Duration::from_secs(60 - 14));
     assert_eq!(watch.next().await.unwrap(), Some(Value::String(b"15".into())));
     assert_eq!(watch.next().await.unwrap(), None);
-    assert!(a.stop().await.is_ok() && watch.next().await.is_err());
+
+    a.stop().await.unwrap();
+    assert!(watch.next().await.is_err());
     assert!(matches!(here.get().await, Err(Error::Stopped)));
 }
 
@@ -36,11 +44,17 @@ async fn partitioned_increments_add_up_and_expire_with_the_first_ttl() {
 async fn the_library_returns_results_and_type_errors() {
     let node = joined(Network::new().builder("a")).await;
     let map = node.map::<String>("m");
-    let (hash, board) = (map.key("hash"), node.key(b"\xff"));
-    assert!(hash.set_field(b"\xff", b"\0").await.unwrap() && !hash.set_field(b"\xff", b"\xfe").await.unwrap());
-    assert_eq!(http(&node, "GET", "/keys/m/hash?field=%FF", "").await.2, b"\xfe");
+    let hash = map.key("hash");
+    let board = node.key(b"\xff");
+
+    // The result is whether the field is new.
+    assert!(hash.set_field(b"\xff", b"\0").await.unwrap());
+    assert!(!hash.set_field(b"\xff", b"\xfe").await.unwrap());
+    assert_eq!(http(&node, "GET", "/keys/m/hash?field=%FF", "").await.body, b"\xfe");
     assert_eq!(hash.value().await.unwrap(), Some(Value::Hash([(vec![0xff], vec![0xfe])].into())));
-    assert_eq!((map.len(), map.keys().map(Result::unwrap).collect::<Vec<_>>()), (1, vec!["hash".into()]));
+    assert_eq!(map.len(), 1);
+    assert_eq!(map.keys().map(Result::unwrap).collect::<Vec<_>>(), ["hash"]);
+
     assert!(map.get("hash").unwrap_err().to_string().contains("Map::key"));
     for error in [
         hash.get().await.unwrap_err(),
@@ -50,14 +64,15 @@ async fn the_library_returns_results_and_type_errors() {
     ] {
         assert!(matches!(error, Error::WrongType(_)) && error.nothing_changed(), "{error}");
     }
+
     for (member, score) in [("c", -0.5), ("b", f64::INFINITY), ("a", -0.5)] {
         assert_eq!(board.increment_score(member, score).await.unwrap(), score);
     }
-    assert!(
-        board.set_score("a", f64::NAN).await.is_err() && board.increment_score("b", f64::NEG_INFINITY).await.is_err()
-    );
+    assert!(board.set_score("a", f64::NAN).await.is_err());
+    assert!(board.increment_score("b", f64::NEG_INFINITY).await.is_err());
     let ranking = vec![("a".into(), -0.5), ("c".into(), -0.5), ("b".into(), f64::INFINITY)];
     assert_eq!(board.value().await.unwrap(), Some(Value::SortedSet(ranking)));
+
     assert!(matches!(hash.set_field("a", vec![0; 65_537]).await, Err(Error::TooLong { max_bytes: 65_536, .. })));
     assert!(matches!(node.key("set").insert(vec![0; 16_385]).await, Err(Error::TooLong { max_bytes: 16_384, .. })));
     assert!(node.key_in(16, "a").is_err());
@@ -91,12 +106,13 @@ async fn http_edits_report_their_outcome_and_reject_bad_requests() {
         ("POST", "z?score_of=a", "-inf", 409, "not-a-number"),
         ("PUT", "z?score_of=a", "nan", 400, "must be a number"),
     ] {
-        let (found, _, answer) = http(&node, method, &format!("/keys/{path}"), body).await;
+        let Response { status: found, body: answer, .. } = http(&node, method, &format!("/keys/{path}"), body).await;
         let answer = String::from_utf8(answer).unwrap();
         assert!(found == status && answer.contains(part), "{method} {path}: {found} {answer}");
     }
+
     assert_eq!(node.key("n").ttl().await.unwrap(), None, "a failed increment should not set a TTL");
-    assert_eq!(http(&node, "PUT", "/keys/h?field=a", vec![0; 65_537]).await.0, 413);
+    assert_eq!(http(&node, "PUT", "/keys/h?field=a", vec![0; 65_537]).await.status, 413);
 }
 
 #[tokio::test(start_paused = true)]
@@ -112,6 +128,7 @@ async fn an_edit_fails_while_a_member_holds_the_feature_level_back() {
 async fn a_full_store_refuses_additions_unless_it_evicts() {
     for (policy, evicts) in [("noeviction", false), ("allkeys-lru", true)] {
         let node = joined(Network::new().builder("a").max_keys(200).eviction(policy)).await;
+
         let mut refused = 0;
         for name in 0..300 {
             match node.key(name.to_string()).insert("a").await {
@@ -120,6 +137,7 @@ async fn a_full_store_refuses_additions_unless_it_evicts() {
             }
             sleep(Duration::from_millis(100)).await;
         }
+
         assert_eq!(refused == 0, evicts, "{policy}: {refused}");
         assert_eq!(node.key("0").remove("a").await.unwrap(), !evicts, "{policy}");
     }
@@ -133,6 +151,7 @@ async fn the_first_edit_of_a_new_cluster_waits_for_the_feature_level() {
     let _b = network.builder("b").start().await.unwrap();
     let mut members = a.watch_members();
     while members.next().await.unwrap().len() < 2 {}
+
     assert_eq!(a.key("k").increment_field("a", 1).await.unwrap(), 1);
 }
 

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 /// The code of each source file by its path below `src`, without comments and unit tests.
 fn sources() -> BTreeMap<PathBuf, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let (mut sources, mut folders) = (BTreeMap::new(), vec![root.clone()]);
+    let mut sources = BTreeMap::new();
+    let mut folders = vec![root.clone()];
     while let Some(folder) = folders.pop() {
         for path in std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
             if path.is_dir() {
@@ -43,6 +44,7 @@ fn a_module_uses_only_modules_declared_before_it() {
     let declarations = sources[Path::new("lib.rs")].lines().map(|line| line.trim_start_matches("pub "));
     let layers: Vec<_> = declarations.filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')).collect();
     assert!(layers.len() > 10, "{layers:?}");
+
     let layer = |module: &str| layers.iter().position(|layer| *layer == module);
     for (path, code) in sources.iter().filter(|(path, _)| top_module(path) != "lib") {
         let own = layer(top_module(path)).unwrap();
@@ -56,16 +58,19 @@ fn a_module_uses_only_modules_declared_before_it() {
 fn files_of_a_module_have_no_import_cycles() {
     let sources = sources();
     let siblings = |path: &Path, code| -> BTreeSet<PathBuf> {
-        let (top, relative) = (top_module(path), imports(code, "super::").into_iter());
+        let top = top_module(path);
+        let relative = imports(code, "super::").into_iter();
         let absolute = imports(code, &format!("crate::{top}::")).into_iter().map(|name| Path::new(top).join(name));
         relative.map(|name| path.with_file_name(name)).chain(absolute).map(|file| file.with_extension("rs")).collect()
     };
+
     let mut remaining: BTreeMap<_, _> = sources.iter().map(|(path, code)| (path, siblings(path, code))).collect();
     // Remove files without remaining dependencies until only cycles are left.
     while let Some(leaf) = remaining.iter().find(|(_, used)| used.iter().all(|file| !remaining.contains_key(file))) {
         let leaf = *leaf.0;
         remaining.remove(leaf);
     }
+
     assert!(remaining.is_empty(), "these files are in a cycle or depend on one: {:?}", remaining.keys());
 }
 

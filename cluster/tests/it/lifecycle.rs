@@ -5,35 +5,53 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Error, Node};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Folder, MINUTE, SECOND, joined, log_to, member};
 
+#[derive(Clone, Copy)]
+enum Shutdown {
+    Stop,
+    Leave,
+}
+
+impl Shutdown {
+    fn of(self, node: &Node) -> BoxFuture<'static, Result<(), Error>> {
+        match self {
+            Self::Stop => node.stop().boxed(),
+            Self::Leave => node.leave().boxed(),
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_future_of_a_shutdown_can_outlive_the_last_handle() {
-    for leaves in [false, true] {
+    for (shutdown, members_afterwards) in [(Shutdown::Stop, 2), (Shutdown::Leave, 1)] {
         let network = Network::new();
         let [one, two] = network.start(["one", "two"]).await;
         network.set_latency(SECOND / 10);
         two.map::<u8>("map").insert("last", &1).detach();
-        let stopping = if leaves { two.leave().boxed() } else { two.stop().boxed() };
+
+        let stopping = shutdown.of(&two);
         drop(two);
         sleep(SECOND).await;
         tokio::spawn(stopping).await.unwrap().unwrap();
-        assert_eq!(
-            (one.map::<u8>("map").get("last").unwrap(), one.members().len()),
-            (Some(1), 2 - usize::from(leaves))
-        );
+
+        assert_eq!(one.map::<u8>("map").get("last").unwrap(), Some(1));
+        assert_eq!(one.members().len(), members_afterwards);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_dropped_shutdown_continues_only_if_it_was_polled() {
     let [one, two] = Network::new().start(["one", "two"]).await;
+
     drop(two.leave());
     assert!(timeout(MINUTE, two.stopped()).await.is_err());
+
     assert!(two.leave().now_or_never().is_none());
     timeout(MINUTE, two.stopped()).await.unwrap();
     assert_eq!(one.members().len(), 1);
@@ -41,24 +59,29 @@ async fn a_dropped_shutdown_continues_only_if_it_was_polled() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dropped_start_leaves_no_node() {
-    let (network, folder) = (Network::new(), Folder::new("dropped-start"));
+    let network = Network::new();
+    let folder = Folder::new("dropped-start");
     let builder = network.builder("one").data_dir(&folder.0);
+
     // The future is dropped while it reads the directory, or else its node is.
     drop(builder.clone().start().now_or_never());
     sleep(MINUTE).await;
+
     assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
     joined(builder).await.stop().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_takes_at_most_ten_seconds_if_no_member_responds() {
-    for leaves in [false, true] {
+    for shutdown in [Shutdown::Stop, Shutdown::Leave] {
         let network = Network::new();
         let [_one, two] = network.start(["one", "two"]).await;
         network.set_latency(MINUTE);
         two.map::<u8>("map").insert("last", &1).await.unwrap();
+
         let started = Instant::now();
-        let outcome = if leaves { two.leave().await } else { two.stop().await };
+        let outcome = shutdown.of(&two).await;
+
         assert!(matches!(outcome, Err(Error::Unconfirmed { .. })), "{outcome:?}");
         assert!(started.elapsed() <= 10 * SECOND, "{:?}", started.elapsed());
     }
@@ -66,26 +89,34 @@ async fn a_shutdown_takes_at_most_ten_seconds_if_no_member_responds() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_node_reads_its_disk_immediately_and_is_ready_alone_after_30_seconds() {
-    let (network, folder) = (Network::new(), Folder::new("alone"));
+    let network = Network::new();
+    let folder = Folder::new("alone");
     let [one, two] = ["one", "two"].map(|name| network.builder(name).data_dir(&folder.0));
-    let (first, second) = (joined(one).await, joined(two.clone()).await);
+    let first = joined(one).await;
+    let second = joined(two.clone()).await;
     second.map::<u8>("map").insert("key", &1).await.unwrap();
     network.kill(&second);
     network.kill(&first);
-    let (second, started) = (two.start().await.unwrap(), Instant::now());
-    assert_eq!((second.map::<u8>("map").get("key").unwrap(), second.is_ready()), (Some(1), false));
+
+    let second = two.start().await.unwrap();
+    let started = Instant::now();
+    assert_eq!(second.map::<u8>("map").get("key").unwrap(), Some(1));
+    assert!(!second.is_ready());
     assert_eq!(member(&second, "one").generation(), 0);
+
     second.joined(MINUTE).await.unwrap();
     assert!((30..32).contains(&started.elapsed().as_secs()) && second.is_ready(), "{:?}", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_left_joins_again_as_a_new_member() {
-    let (network, folder) = (Network::new(), Folder::new("left"));
+    let network = Network::new();
+    let folder = Folder::new("left");
     let [one] = network.start(["one"]).await;
     let builder = network.builder("two").data_dir(&folder.0);
     joined(builder.clone()).await.leave().await.unwrap();
     assert_eq!(one.members().len(), 1);
+
     joined(builder).await.map::<u8>("map").insert("key", &1).copies(2).await.unwrap();
     assert_eq!(one.members().len(), 2);
 }
@@ -98,10 +129,12 @@ async fn a_watcher_notices_a_quick_restart_by_the_generation() {
     let mut changes = one.watch_members();
     let before = changes.next().await.unwrap();
     assert_eq!(before[1].generation(), member(&two, "two").generation());
+
     network.cut_off(&two);
     network.heal(&two);
     sleep(MINUTE).await;
     assert_eq!(one.members(), before, "a new connection is no restart");
+
     network.kill(&two);
     let two = joined(network.builder("two")).await;
     sleep(SECOND).await;
@@ -117,16 +150,20 @@ async fn changed_labels_reach_all_members_within_their_limit() {
     let one = joined(network.builder("one").label("zone", "a").label("load", "0")).await;
     let [two, three] = network.start(["two", "three"]).await;
     network.cut_off(&three);
+
     one.set_label("load", "7").unwrap();
     one.set_label("shards", "0-3").unwrap();
     one.remove_label("zone");
     assert!(matches!(one.set_label("load", "x".repeat(1_024)), Err(Error::Options(_))));
+
     let has_them = |node: &Node| member(node, "one").labels().eq([("load", "7"), ("shards", "0-3")]);
     sleep(Duration::from_millis(1)).await;
-    assert_eq!([&one, &two, &three].map(has_them), [true, true, false]);
+    assert!(has_them(&one) && has_them(&two) && !has_them(&three));
+
     network.heal(&three);
     sleep(MINUTE).await;
     assert!(has_them(&three));
+
     let too_large = network.builder("four").label("load", "x".repeat(1_024)).start().await;
     assert!(matches!(too_large, Err(Error::Options(_))));
 }
@@ -138,7 +175,10 @@ impl io::Write for BrokenLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
         let is_admission = String::from_utf8_lossy(line).contains("admitting");
-        assert!(!is_admission || HAS_PANICKED.swap(true, Ordering::Relaxed), "the log is broken");
+        if is_admission {
+            let has_panicked = HAS_PANICKED.swap(true, Ordering::Relaxed);
+            assert!(has_panicked, "the log is broken");
+        }
         Ok(line.len())
     }
 
@@ -152,8 +192,10 @@ async fn a_task_that_fails_stops_its_node() {
     let _logs = log_to(tracing_subscriber::fmt().with_writer(|| BrokenLog).finish());
     let network = Network::new();
     let [one] = network.start(["one"]).await;
+
     let _two = network.builder("two").start().await.unwrap();
     timeout(MINUTE, one.stopped()).await.unwrap();
+
     for outcome in [one.map::<u8>("map").insert("key", &1).await, one.stop().await] {
         assert!(matches!(&outcome, Err(Error::Internal(why)) if why.contains("the log is broken")), "{outcome:?}");
     }

@@ -75,39 +75,51 @@ fn article(title: &str) -> Article {
     Article { title: title.into() }
 }
 
-/// The next change as key, title and version. The title is `None` for a removed key.
-async fn next(
-    changes: &mut rumormill_cluster::Watch<rumormill_cluster::Change<Article>>,
-) -> (String, Option<String>, u64) {
+#[derive(Debug, PartialEq)]
+struct ArticleChange {
+    key: String,
+    /// `None` for a removed key.
+    title: Option<String>,
+    version: u64,
+}
+
+async fn next(changes: &mut rumormill_cluster::Watch<rumormill_cluster::Change<Article>>) -> ArticleChange {
     let change = timeout(MINUTE, changes.next()).await.expect("a change should arrive within a minute").unwrap();
-    (change.key, change.value.unwrap().map(|article| article.title), change.version)
+    let title = change.value.unwrap().map(|article| article.title);
+    ArticleChange { key: change.key, title, version: change.version }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_reports_state_and_changes_and_reconcile_the_diff() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
-    let (here, there): (Map<Article>, Map<Article>) = (one.map("articles"), two.map("articles"));
+    let here: Map<Article> = one.map("articles");
+    let there: Map<Article> = two.map("articles");
     for key in ["a", "b", "c"] {
         here.insert(key, &article(key)).await.unwrap();
     }
     network.settled().await;
+
     let mut changes = there.watch();
     let mut known = Vec::new();
     for key in ["a", "b", "c"] {
-        let (found, title, version) = next(&mut changes).await;
-        assert_eq!((&*found, title.as_deref()), (key, Some(key)));
-        known.push((found, version));
+        let change = next(&mut changes).await;
+        assert_eq!(change.key, key);
+        assert_eq!(change.title.as_deref(), Some(key));
+        known.push((change.key, change.version));
     }
+
     here.remove("a").await.unwrap();
     here.insert("b", &article("new")).await.unwrap();
-    assert_eq!(next(&mut changes).await.1, None);
-    assert_eq!(next(&mut changes).await.1.as_deref(), Some("new"));
+    assert_eq!(next(&mut changes).await.title, None);
+    assert_eq!(next(&mut changes).await.title.as_deref(), Some("new"));
+
     // A subscriber that was offline in the meantime.
     let mut changes = there.reconcile(known);
-    assert_eq!(next(&mut changes).await.1, None);
-    assert_eq!(next(&mut changes).await.1.as_deref(), Some("new"));
+    assert_eq!(next(&mut changes).await.title, None);
+    assert_eq!(next(&mut changes).await.title.as_deref(), Some("new"));
     assert!(timeout(MINUTE, changes.next()).await.is_err(), "the unchanged key c should not be reported");
+
     two.stop().await.unwrap();
     assert!(matches!(changes.next().await, Err(Error::Stopped)));
 }
@@ -119,9 +131,10 @@ async fn a_diskless_worker_removes_nothing_before_meeting_a_member() {
     let articles = one.map::<Article>("articles");
     let mut changes = articles.reconcile([("gone", 5)]);
     assert!(timeout(MINUTE, changes.next()).await.is_err());
+
     let two = network.builder("two").start().await.unwrap();
     two.joined(MINUTE).await.unwrap();
-    assert_eq!(next(&mut changes).await, ("gone".into(), None, 0));
+    assert_eq!(next(&mut changes).await, ArticleChange { key: "gone".into(), title: None, version: 0 });
 }
 
 #[tokio::test(start_paused = true)]
@@ -129,16 +142,20 @@ async fn copies_are_confirmed_or_the_error_reports_their_count() {
     let network = Network::new();
     let [one, two, three] = network.start(["one", "two", "three"]).await;
     let orders = one.map::<u64>("orders");
+
     orders.insert("1", &100).copies(3).await.unwrap();
     assert_eq!(two.map::<u64>("orders").get("1").unwrap(), Some(100));
+
     let why = orders.insert("2", &200).copies(4).await.unwrap_err();
     assert!(matches!(why, Error::Unconfirmed { .. }) && !why.nothing_changed(), "expected Unconfirmed: {why}");
+
     network.cut_off(&one);
     let began = Instant::now();
     let why = orders.insert("3", &300).copies(2).within(Duration::from_secs(9)).await.unwrap_err();
     assert!(matches!(why, Error::Unconfirmed { copies: 1, .. }), "{why}");
     assert_eq!(began.elapsed().as_secs(), 9);
     assert_eq!(orders.get("3").unwrap(), Some(300), "an unconfirmed write should remain applied");
+
     // The writer is killed right after the acknowledgement, and another member has the write.
     network.heal(&one);
     orders.insert("4", &400).copies(2).await.unwrap();
@@ -153,14 +170,17 @@ async fn an_unjoined_node_rejects_writes_and_lists_its_seeds() {
     let [one] = network.start(["one"]).await;
     network.cut_off(&one);
     let two = network.builder("two").start().await.unwrap();
+
     let why = two.map::<u64>("numbers").insert("a", &1).await.unwrap_err();
     assert!(matches!(why, Error::NotJoined(_)) && why.nothing_changed(), "{why}");
     let why = two.joined(Duration::from_secs(5)).await.unwrap_err().to_string();
     assert!(why.contains("it asks one"), "{why}");
     assert!(!two.is_ready());
+
     network.heal(&one);
     two.joined(MINUTE).await.unwrap();
     two.map::<u64>("numbers").insert("a", &1).await.unwrap();
+
     let three = network.builder("three").expect_members(4).start().await.unwrap();
     let why = three.joined(MINUTE).await.unwrap_err().to_string();
     assert!(why.contains("`expect_members` wants 4"), "{why}");
@@ -171,15 +191,18 @@ async fn type_mismatches_are_errors_and_map_names_do_not_overlap() {
     let network = Network::new();
     let [one] = network.start(["one"]).await;
     let flags = one.map::<Article>("flags");
+
     one.map::<Vec<u8>>("flags").insert("list", &vec![1]).await.unwrap();
     assert!(matches!(flags.get("list"), Err(Error::Serde { .. })));
     assert!(flags.contains_key("list") && flags.iter().next().unwrap().is_err());
     let change = flags.watch().next().await.unwrap();
     assert!(change.value.is_err() && change.version == 0);
+
     one.map::<String>("flags/eu").insert("beta", "on").await.unwrap();
     one.map::<String>("flags").insert("eu/beta", "off").await.unwrap();
     assert_eq!(one.map::<String>("flags/eu").get("beta").unwrap().as_deref(), Some("on"));
     assert_eq!(one.map::<String>("flags/eu").len(), 1);
+
     let numbers = one.map::<u8>("numbers");
     for key in ["a", "b", "c", "d"] {
         numbers.insert(key, &key.as_bytes()[0]).await.unwrap();
@@ -191,6 +214,7 @@ async fn type_mismatches_are_errors_and_map_names_do_not_overlap() {
     assert_eq!(keys(numbers.range("c"..="c").collect()), "c");
     let backwards = numbers.range("d".."b");
     assert_eq!(keys(backwards.collect()), "");
+
     let long = "x".repeat(70_000);
     assert!(matches!(one.map::<String>("texts").insert("a", &long).await, Err(Error::TooLong { .. })));
     one.map::<String>("texts").insert("a", &long[..60_000]).await.unwrap();
@@ -203,26 +227,33 @@ async fn members_report_reachability_and_readiness() {
     let two = network.builder("two").start().await.unwrap();
     two.joined(MINUTE).await.unwrap();
     let mut changes = two.watch_members();
-    let shown = |members: &[rumormill_cluster::Member]| {
-        members
-            .iter()
-            .map(|member| (member.name().to_owned(), member.is_reachable(), member.is_ready()))
-            .collect::<Vec<_>>()
+
+    // Whether `two` sees `one` as reachable, and as ready.
+    const READY: (bool, bool) = (true, true);
+    const NOT_READY: (bool, bool) = (true, false);
+    const DOWN: (bool, bool) = (false, false);
+    let shown = |members: &[Member]| -> Vec<_> {
+        members.iter().map(|member| (member.name().to_owned(), (member.is_reachable(), member.is_ready()))).collect()
     };
-    let expected = |reached, ready| vec![("one".to_owned(), reached, ready), ("two".to_owned(), true, true)];
-    let mut until = async |reached, ready| {
-        let expected = expected(reached, ready);
-        while shown(&timeout(MINUTE, changes.next()).await.expect("members should change").unwrap()) != expected {}
+    let expected = |state| vec![("one".to_owned(), state), ("two".to_owned(), READY)];
+    let mut until = async |state| loop {
+        let members = timeout(MINUTE, changes.next()).await.expect("members should change").unwrap();
+        if shown(&members) == expected(state) {
+            break;
+        }
     };
-    until(true, true).await;
+    until(READY).await;
     assert_eq!(two.members()[0].label("http"), Some("10.0.0.1:80"));
+
     one.set_ready(false);
-    until(true, false).await;
+    until(NOT_READY).await;
     one.set_ready(true);
-    until(true, true).await;
+    until(READY).await;
+
     network.kill(&one);
-    until(false, false).await;
-    assert_eq!(shown(&two.members()), expected(false, false));
+    until(DOWN).await;
+    assert_eq!(shown(&two.members()), expected(DOWN));
+
     two.remove_member("one").await.unwrap();
     assert_eq!(two.members().len(), 1);
 }
@@ -232,6 +263,7 @@ async fn stop_reports_whether_writes_may_be_lost() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
     let numbers = one.map::<u64>("numbers");
+
     numbers.insert("a", &1).detach();
     let stopped = tokio::spawn(one.stopped());
     one.stop().await.unwrap();
@@ -239,11 +271,13 @@ async fn stop_reports_whether_writes_may_be_lost() {
     assert!(matches!(numbers.insert("b", &2).await, Err(Error::Stopped)));
     assert_eq!(two.map::<u64>("numbers").get("a").unwrap(), Some(1), "stop should hand over the write");
     assert_eq!(two.members().len(), 2);
+
     let one = network.builder("one").start().await.unwrap();
     one.joined(MINUTE).await.unwrap();
     one.leave().await.unwrap();
     network.settled().await;
     assert_eq!(two.members().len(), 1);
+
     two.map::<u64>("numbers").insert("c", &3).await.unwrap();
     assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "the only copy should be unconfirmed");
     assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "a second stop should fail too");
@@ -253,20 +287,25 @@ async fn stop_reports_whether_writes_may_be_lost() {
 async fn dropping_the_last_handle_stops_a_node_despite_watches() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
-    let (map, ended) = (one.map::<u64>("numbers"), one.stopped());
+    let map = one.map::<u64>("numbers");
+    let ended = one.stopped();
     let mut changes = map.watch();
+
+    // A map keeps its node running, and a watch does not.
     drop(one);
     map.insert("a", &1).await.unwrap();
     assert_eq!(changes.next().await.unwrap().key, "a");
+
     drop(map);
     timeout(MINUTE, ended).await.unwrap();
     assert!(changes.next().await.is_err());
-    let reached = async || {
+
+    let unreachable = async || {
         while two.members().iter().any(|member| member.name() == "one" && member.is_reachable()) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(MINUTE, reached()).await.expect("the node should become unreachable");
+    timeout(MINUTE, unreachable()).await.expect("the node should become unreachable");
 }
 
 #[test]
@@ -274,6 +313,7 @@ fn only_start_needs_a_tokio_runtime() {
     let start = std::pin::pin!(Network::new().builder("one").start());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(matches!(start.poll(&mut context), std::task::Poll::Ready(Err(Error::Options(_)))));
+
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let [one]: [Node; 1] = runtime.block_on(async { Network::new().start(["one"]).await });
     futures_executor::block_on(async {
@@ -290,10 +330,12 @@ async fn an_unreachable_member_is_not_waited_for() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
     network.kill(&two);
+
     let began = Instant::now();
     let three = network.builder("three").start().await.unwrap();
     three.joined(MINUTE).await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(2), "joined after {:?}", began.elapsed());
+
     three.map::<u64>("numbers").insert("a", &1).await.unwrap();
     let began = Instant::now();
     three.stop().await.unwrap();
@@ -309,6 +351,7 @@ async fn additions_during_a_flush_are_written_immediately_after() {
     let node = network.builder("one").data_dir(&folder).start().await.unwrap();
     node.joined(MINUTE).await.unwrap();
     let visits = node.counter("visits");
+
     let began = Instant::now();
     for _ in 0..20 {
         visits.add(1).detach();
@@ -318,8 +361,10 @@ async fn additions_during_a_flush_are_written_immediately_after() {
         }
         visits.add(1).await.unwrap();
     }
+
     assert_eq!(visits.get(), 40);
     assert!(began.elapsed() < Duration::from_millis(400), "{:?}", began.elapsed());
+
     node.stop().await.unwrap();
     std::fs::remove_dir_all(folder).unwrap();
 }
@@ -328,9 +373,11 @@ async fn additions_during_a_flush_are_written_immediately_after() {
 async fn counters_and_sets_replicate_without_losing_additions() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
-    let (here, there) = (one.counter("requests"), two.counter("requests"));
+    let here = one.counter("requests");
+    let there = two.counter("requests");
     let mut totals = there.watch();
     assert_eq!(totals.next().await.unwrap(), 0);
+
     for _ in 0..1_000 {
         here.add(1);
         there.add(2);
@@ -340,23 +387,27 @@ async fn counters_and_sets_replicate_without_losing_additions() {
     network.settled().await;
     assert_eq!((here.get(), there.get()), (3_005, 3_005));
     while timeout(MINUTE, totals.next()).await.expect("the final total should be reported").unwrap() != 3_005 {}
+
     // Additions made before the node has joined wait in memory.
     network.cut_off(&one);
     network.cut_off(&two);
     let three = network.builder("three").start().await.unwrap();
     let early = three.counter("requests").add(-3_005);
     assert!(matches!(early.await, Err(Error::Unconfirmed { copies: 0, .. })));
+
     network.heal(&one);
     network.heal(&two);
     three.joined(MINUTE).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
     network.settled().await;
     assert_eq!(here.get(), 0);
+
     here.add(7).await.unwrap();
     here.reset().await.unwrap();
     assert_eq!(here.get(), 0);
 
-    let (online, ids) = (one.set_of::<String>("online"), two.set_of::<u32>("ids"));
+    let online = one.set_of::<String>("online");
+    let ids = two.set_of::<u32>("ids");
     online.insert("ann").await.unwrap();
     online.insert("bob").await.unwrap();
     ids.insert(&5).await.unwrap();
@@ -365,11 +416,13 @@ async fn counters_and_sets_replicate_without_losing_additions() {
     assert!(seen.contains("ann") && seen.len() == 2);
     assert_eq!(seen.iter().map(Result::unwrap).collect::<Vec<_>>(), ["ann", "bob"]);
     assert_eq!(one.set_of::<u32>("ids").iter().map(Result::unwrap).collect::<Vec<_>>(), [5]);
+
     seen.remove("ann").await.unwrap();
     assert!(!seen.contains("ann"));
     seen.clear().await.unwrap();
     network.settled().await;
     assert!(online.is_empty());
+
     assert!(matches!(one.set_of::<bool>("flags").insert(&true).await, Err(Error::Serde { .. })));
 }
 
@@ -381,8 +434,10 @@ async fn a_key_expires_after_its_ttl() {
     network.settled().await;
     let sessions = two.map::<u64>("sessions");
     assert_eq!(sessions.get("a").unwrap(), Some(1));
+
     tokio::time::sleep(Duration::from_secs(29)).await;
     assert_eq!(sessions.get("a").unwrap(), Some(1));
+
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(sessions.get("a").unwrap(), None);
 }
@@ -395,6 +450,7 @@ async fn an_invalid_environment_variable_is_named_in_the_error() {
         println!("{why}");
         return;
     }
+
     for (name, value, part) in [
         ("RUMORMILL_PROFILE", "fast", "there is no profile fast"),
         ("RUMORMILL_FORGET_AFTER", "5", "after 60 s at the earliest"),
@@ -428,14 +484,18 @@ async fn a_restart_over_quic_recovers_stored_and_missed_writes() {
         node.joined(MINUTE).await.unwrap();
         node
     };
+
     let (one, two) = tokio::join!(start("n1", first), start("n2", second));
     one.map::<u64>("numbers").insert("a", &1).copies(2).await.unwrap();
     assert_eq!(two.map::<u64>("numbers").get("a").unwrap(), Some(1));
+
     two.stop().await.unwrap();
     one.map::<u64>("numbers").insert("b", &2).await.unwrap();
     one.counter("starts").add(3).await.unwrap();
+
     let two = start("n2", second).await;
     assert_eq!((two.map::<u64>("numbers").len(), two.counter("starts").get()), (2, 3));
+
     two.stop().await.unwrap();
     one.stop().await.unwrap();
     std::fs::remove_dir_all(folder).unwrap();
@@ -447,6 +507,8 @@ async fn a_killed_process_becomes_unreachable() {
     let at = ports.addresses();
     let list = [format!("n0@{}", at[0]), format!("n1@{}", at[1])];
     let start = |name: &str, listen| Node::builder(name).join(&list).listen(listen).secret(SECRET).start();
+
+    // A runtime of its own stands for the process of `n1`.
     let process = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let one = start("n0", at[0]).await.unwrap();
     let two = process.spawn(start("n1", at[1])).await.unwrap().unwrap();
@@ -466,9 +528,11 @@ async fn a_stopped_node_has_no_reachable_peers_and_owns_no_work() {
     let network = Network::new();
     let [one, two, _three] = network.start(["one", "two", "three"]).await;
     assert!(one.members().iter().all(rumormill_cluster::Member::is_ready));
+
     network.kill(&one);
     one.stopped().await;
     two.stop().await.unwrap();
+
     for node in [one, two] {
         let members = node.members();
         assert_eq!(members.len(), 3);
@@ -481,6 +545,7 @@ async fn a_stopped_node_has_no_reachable_peers_and_owns_no_work() {
 async fn a_majority_write_survives_killing_the_writer() {
     let network = Network::new();
     let [one, two, mut writer] = network.start(["one", "two", "writer"]).await;
+
     for order in 0..100_u64 {
         let orders = writer.map::<u64>("orders");
         orders.insert(&order.to_string(), &order).copies(2).await.unwrap();
@@ -489,6 +554,7 @@ async fn a_majority_write_survives_killing_the_writer() {
         writer = network.builder("writer").start().await.unwrap();
         writer.joined(MINUTE).await.unwrap();
     }
+
     network.settled().await;
     for node in [one, two, writer] {
         let orders = node.map::<u64>("orders");
@@ -513,6 +579,7 @@ async fn the_test_network_delays_messages_and_splits_into_groups() {
     network.settled().await;
     let votes = || [&a, &b, &c, &d].map(|node| node.counter("votes").get());
     assert_eq!(votes(), [11, 11, 101, 101]);
+
     network.heal_all();
     network.settled().await;
     assert_eq!(votes(), [111; 4]);
@@ -525,6 +592,7 @@ async fn the_builder_covers_every_environment_variable() {
     std::fs::write(folder.0.join("secret"), SECRET).unwrap();
     let builder = rumormill_cluster::Builder::default().name("n1").listen_all(["127.0.0.1:0".parse().unwrap()]);
     let builder = builder.secret_file(folder.0.join("secret")).profile("lan").strategy("rumor").max_text_bytes(1_000);
+
     for (wrong, part) in [
         (builder.clone().profile("fast"), "Allowed: adaptive"),
         (builder.clone().fanout(0), "fanout"),
@@ -533,6 +601,7 @@ async fn the_builder_covers_every_environment_variable() {
         let why = wrong.start().await.unwrap_err().to_string();
         assert!(why.contains(part), "{why}");
     }
+
     let node = builder.start().await.unwrap();
     let written = node.map::<String>("map").insert("key", &"x".repeat(1_001)).await;
     assert!(matches!(written, Err(Error::TooLong { max_bytes: 1_000, .. })), "{written:?}");

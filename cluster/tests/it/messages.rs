@@ -28,6 +28,7 @@ async fn every_log_line_has_the_name_of_its_node() {
         one.stop().await.unwrap();
     })
     .await;
+
     assert!(log.lines().all(|line| line.matches(" node{name=").count() == 1), "{log}");
     for (name, text) in [("one", "admitting two"), ("two", "was not awaited"), ("two", "has stopped")] {
         assert!(log.lines().any(|line| line.contains(&format!("{{name={name}}}")) && line.contains(text)), "{log}");
@@ -41,11 +42,13 @@ async fn errors_and_log_lines_name_builder_options_and_no_flags() {
         let one = network.builder("one").cluster_name("a").max_nodes(2).feature_level(0).start().await.unwrap();
         let two = network.builder("two").cluster_name("a").max_nodes(2).expect_members(3).start().await.unwrap();
         let mut errors = vec![two.joined(MINUTE).await.unwrap_err(), one.key("key").increment(1).await.unwrap_err()];
+
         for (name, cluster) in [("three", "a"), ("four", "b")] {
             let refused = network.builder(name).cluster_name(cluster).start().await.unwrap();
             errors.push(refused.joined(MINUTE / 6).await.unwrap_err());
             network.kill(&refused);
         }
+
         network.set_latency(MINUTE);
         two.counter("counter").add(1).await.unwrap();
         two.stop().await.unwrap_err();
@@ -53,6 +56,7 @@ async fn errors_and_log_lines_name_builder_options_and_no_flags() {
         errors.iter().map(Error::to_string).collect::<Vec<_>>().join("\n")
     })
     .await;
+
     assert!(!log.contains("--") && !errors.contains("--"), "{log}{errors}");
     for option in ["expect_members", "Builder::feature_level", "Builder::max_nodes", "Builder::cluster_name"] {
         assert!(errors.contains(option), "{option} is not in {errors}");
@@ -64,6 +68,7 @@ async fn errors_and_log_lines_name_builder_options_and_no_flags() {
 async fn a_report_of_the_error_chain_has_the_cause_once() {
     let [node] = Network::new().start(["one"]).await;
     node.map::<String>("map").insert("key", "text").await.unwrap();
+
     let report = format!("{:#}", anyhow::Error::from(node.map::<Vec<u8>>("map").get("key").unwrap_err()));
     let Err(Error::Serde { source, .. }) = node.map::<Vec<u8>>("map").get("key") else { panic!("{report}") };
     assert_eq!(report.matches(&source.to_string()).count(), 1, "{report}");

@@ -34,13 +34,13 @@ async fn probe(node: &Node, method: &str, path: &str) -> (u16, String) {
 #[tokio::test(start_paused = true)]
 async fn the_document_has_exactly_the_routes_methods_and_parameters_of_the_api() {
     let node = joined(Network::new().builder("a")).await;
-    let document: Value = serde_json::from_slice(&http(&node, "GET", "/openapi.json", "").await.2).unwrap();
+    let document: Value = serde_json::from_slice(&http(&node, "GET", "/openapi.json", "").await.body).unwrap();
     assert_eq!(document["info"]["version"], env!("CARGO_PKG_VERSION"));
     let paths = document["paths"].as_object().unwrap();
 
     // Axum cannot list its routes, and paths with these prefixes bypass it.
-    let (mut routes, dispatched) =
-        (literals("mod.rs", ".route("), ["keys.rs", "named.rs"].map(|it| literals(it, "PREFIX: &str =")));
+    let mut routes = literals("mod.rs", ".route(");
+    let dispatched = ["keys.rs", "named.rs"].map(|file| literals(file, "PREFIX: &str ="));
     for prefix in dispatched.iter().flatten() {
         let below: Vec<_> = paths.keys().filter(|path| path.starts_with(prefix)).cloned().collect();
         assert!(!below.is_empty(), "{prefix} is not documented");
@@ -52,20 +52,25 @@ async fn the_document_has_exactly_the_routes_methods_and_parameters_of_the_api()
     let mut unchecked = BTreeSet::new();
     for (path, item) in paths {
         // A probe can change the node, as `/leave` does.
-        let (node, path) = (joined(Network::new().builder("a")).await, path.replace(['{', '}'], ""));
+        let node = joined(Network::new().builder("a")).await;
+        let path = path.replace(['{', '}'], "");
         for method in ["get", "head", "put", "post", "patch", "delete", "options"] {
             let operation = &item[if method == "head" { "get" } else { method }];
-            assert_eq!(probe(&node, method, &path).await.0 != 405, operation.is_object(), "{method} {path}");
+            let (status, _) = probe(&node, method, &path).await;
+            assert_eq!(status != 405, operation.is_object(), "{method} {path}");
             if method == "head" || !operation.is_object() {
                 continue;
             }
+
             let name = |parameter: &Value| {
                 let parameter = document.pointer(&parameter["$ref"].as_str().unwrap()[1..]).unwrap();
                 parameter["name"].as_str().unwrap().to_owned()
             };
             let documented: BTreeSet<_> = operation["parameters"].as_array().into_iter().flatten().map(name).collect();
-            if let Some((_, allowed)) = probe(&node, method, &format!("{path}?unknown")).await.1.split_once("Allowed: ")
-            {
+
+            // The error for an unknown parameter lists the allowed ones.
+            let (_, detail) = probe(&node, method, &format!("{path}?unknown")).await;
+            if let Some((_, allowed)) = detail.split_once("Allowed: ") {
                 let allowed = allowed.split(", ").filter(|name| *name != "none").map(String::from).collect();
                 assert_eq!(documented, allowed, "{method} {path}");
             } else {
@@ -73,6 +78,7 @@ async fn the_document_has_exactly_the_routes_methods_and_parameters_of_the_api()
             }
         }
     }
+
     // The endpoints of version 0.1.0 ignore unknown parameters, so theirs are taken from the source.
     let read =
         [literals("legacy.rs", " text("), literals("legacy.rs", "query.get("), literals("operation.rs", "word ==")];

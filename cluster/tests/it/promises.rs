@@ -14,13 +14,18 @@ async fn a_write_applies_in_call_order_even_if_it_is_dropped_or_times_out() {
     let [one, two] = network.start(["one", "two"]).await;
     let map = one.map::<u8>("map");
     network.cut_off(&two);
-    let (first, second) = (map.insert("order", &1), map.insert("order", &2));
+
+    let first = map.insert("order", &1);
+    let second = map.insert("order", &2);
     second.await.unwrap();
     first.await.unwrap();
+
     assert!(map.insert("dropped", &3).now_or_never().is_none());
+
     let started = Instant::now();
     assert!(matches!(map.insert("late", &4).copies(2).await, Err(Error::Unconfirmed { copies: 1, .. })));
     assert_eq!(started.elapsed().as_secs(), 4, "the default timeout");
+
     network.heal(&two);
     network.settled().await;
     assert_eq!(["order", "dropped", "late"].map(|key| two.map::<u8>("map").get(key).unwrap()), [2, 3, 4].map(Some));
@@ -34,18 +39,22 @@ async fn a_deletion_discards_concurrent_changes_of_a_key_but_not_of_named_data()
     one.counter("name").add(10).await.unwrap();
     one.set_of::<u8>("name").insert(&1).await.unwrap();
     network.settled().await;
+
     network.cut_off(&two);
     two.key("name").increment(2).await.unwrap();
     two.counter("name").add(20).await.unwrap();
     two.set_of::<u8>("name").insert(&1).await.unwrap();
     two.map::<u8>("map").insert("unseen", &1).await.unwrap();
     two.map::<u8>("map").insert("both", &1).await.unwrap();
+
+    // The other side of the partition deletes all of them later.
     sleep(SECOND).await;
     one.key("name").delete().await.unwrap();
     one.counter("name").reset().await.unwrap();
     one.set_of::<u8>("name").remove(&1).await.unwrap();
     one.map::<u8>("map").remove("unseen").await.unwrap();
     one.map::<u8>("map").insert("both", &2).await.unwrap();
+
     network.heal(&two);
     network.settled().await;
     for node in [one, two] {
@@ -61,11 +70,13 @@ async fn floats_read_back_exactly_and_versions_fit_into_json() {
     let [node] = Network::new().start(["one"]).await;
     let map = node.map::<f64>("map");
     let mut changes = map.watch();
+
     for value in [0.1 + 0.2, f64::MIN_POSITIVE, f64::MAX, -0.0, 5e-324] {
         map.insert("key", &value).await.unwrap();
         assert_eq!(map.get("key").unwrap().map(f64::to_bits), Some(value.to_bits()));
         assert!((1..1 << 53).contains(&changes.next().await.unwrap().version));
     }
+
     for value in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
         assert!(matches!(map.insert("key", &value).await, Err(Error::Serde { .. })));
     }
@@ -76,6 +87,8 @@ async fn names_and_values_have_their_documented_limits() {
     let network = Network::new();
     let [node] = network.start(["one"]).await;
     let text = |bytes| "x".repeat(bytes);
+
+    // Each size is accepted at its limit, and rejected one above it.
     for excess in [0, 1] {
         let results = [
             node.counter(&text(160 + excess)).add(1).await,
@@ -86,6 +99,8 @@ async fn names_and_values_have_their_documented_limits() {
         ];
         assert!(results.iter().all(|result| result.is_ok() == (excess == 0)), "{results:?}");
     }
+
+    // The lowest limit among the members applies.
     let small = network.builder("small").max_text_bytes(1_000).start().await.unwrap();
     small.joined(MINUTE).await.unwrap();
     let refused = node.map::<String>("map").insert("key", &text(1_001)).await;
@@ -102,8 +117,10 @@ async fn set_elements_are_integers_or_strings_and_sorted_as_strings() {
     for number in [5, u128::from(u64::MAX)] {
         numbers.insert(&number).await.unwrap();
     }
+
     assert!(node.set_of::<String>("set").contains("5"));
     assert_eq!(numbers.iter().map(Result::unwrap).collect::<Vec<_>>(), [u128::from(u64::MAX), 5]);
+
     assert!(matches!(numbers.insert(&u128::MAX).await, Err(Error::Serde { .. })));
     assert!(matches!(node.set_of::<bool>("set").insert(&true).await, Err(Error::Serde { .. })));
 }
@@ -114,11 +131,14 @@ async fn a_map_counts_keys_of_any_type_and_its_iterator_is_no_snapshot() {
     let map = node.map::<u8>("map");
     map.insert("a", &1).await.unwrap();
     node.key("map/b").set_field("field", "value").await.unwrap();
+
     let mut entries = map.iter().map(|entry| entry.unwrap().0);
     assert_eq!(entries.next().unwrap(), "a");
     map.insert("c", &3).await.unwrap();
     assert_eq!(entries.collect::<String>(), "c");
-    assert_eq!((map.len(), map.keys().map(Result::unwrap).collect::<String>()), (3, "abc".into()));
+
+    assert_eq!(map.len(), 3);
+    assert_eq!(map.keys().map(Result::unwrap).collect::<String>(), "abc");
     assert_eq!(node.key("map/c").count().await.unwrap(), 3);
 }
 
@@ -126,10 +146,12 @@ async fn a_map_counts_keys_of_any_type_and_its_iterator_is_no_snapshot() {
 async fn a_total_beyond_64_bits_saturates() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
+
     network.cut_off(&two);
     for node in [&one, &two] {
         node.counter("counter").add(i64::MAX).await.unwrap();
     }
+
     network.heal(&two);
     network.settled().await;
     assert_eq!(one.counter("counter").get(), i64::MAX);
@@ -140,9 +162,12 @@ async fn a_majority_counts_the_members_or_the_expected_ones() {
     let network = Network::new();
     let [one, two, three] = network.start(["one", "two", "three"]).await;
     let write = |node: &Node| node.counter("counter").add(1).majority();
+
     network.cut_off(&three);
     write(&one).await.unwrap();
     assert!(matches!(write(&three).await, Err(Error::Unconfirmed { copies: 1, .. })));
+
+    // A majority of seven is four, and only three members are reachable.
     let four = network.builder("four").expect_members(7).start().await.unwrap();
     sleep(MINUTE).await;
     write(&two).await.unwrap();
@@ -156,6 +181,7 @@ async fn a_member_reports_its_state_and_serializes_with_the_documented_fields() 
     sleep(2 * SECOND).await;
     assert!(one.members()[1].is_in_sync() && one.members()[0].address().is_none());
     assert_eq!(one.members()[1].address(), Some(two.local_addr()));
+
     network.cut_off(&two);
     one.counter("counter").add(1);
     sleep(MINUTE).await;
@@ -166,8 +192,10 @@ async fn a_member_reports_its_state_and_serializes_with_the_documented_fields() 
         "address": two.local_addr(), "round_trip_ms": null, "labels": {},
     });
     assert_eq!(serde_json::to_value(member).unwrap(), expected);
+
     assert!(matches!(one.remove_member("one").await, Err(Error::Options(_))));
     one.remove_member("nobody").await.unwrap();
+
     let metrics = one.metrics().await.unwrap();
     assert!(metrics.contains("\nrumormill_") && !metrics.contains("# EOF"));
 }
@@ -176,6 +204,7 @@ async fn a_member_reports_its_state_and_serializes_with_the_documented_fields() 
 async fn errors_become_their_documented_responses() {
     let node = Network::new().builder("one").max_keys(1).start().await.unwrap();
     let map = node.map::<String>("map");
+
     let errors = [
         map.insert("key", &"x".repeat(70_000)).await.unwrap_err(),
         map.insert("key", "text").copies(2).await.unwrap_err(),
@@ -184,6 +213,7 @@ async fn errors_become_their_documented_responses() {
         node.map::<f64>("map").insert("key", &f64::NAN).await.unwrap_err(),
         Error::Busy,
     ];
+
     assert_eq!(errors.map(|error| error.into_response().status().as_u16()), [413, 504, 507, 500, 500, 503]);
 }
 
@@ -196,8 +226,11 @@ async fn all_members_agree_on_owners_and_a_new_member_only_takes_keys() {
     };
     let [one, _two] = network.start(["one", "two"]).await;
     let before = owners(&one);
+
     let [three] = network.start(["three"]).await;
     assert_eq!(owners(&one), owners(&three));
+
+    // The new member should take about a third of the 300 keys.
     let moved: Vec<_> = owners(&one).into_iter().zip(before).filter(|(now, before)| now != before).collect();
     assert!((50..150).contains(&moved.len()) && moved.iter().all(|(now, _)| now == "three"), "{moved:?}");
 }
@@ -206,12 +239,15 @@ async fn all_members_agree_on_owners_and_a_new_member_only_takes_keys() {
 #[ignore = "slow; the gate runs it"]
 async fn the_default_budget_is_enough_for_a_million_keys_with_200_byte_values() {
     let [node] = Network::new().start(["one"]).await;
-    let (map, value) = (node.map::<String>("sessions"), "x".repeat(200));
+    let map = node.map::<String>("sessions");
+    let value = "x".repeat(200);
+
     for batch in 0..2_000 {
         let writes: Vec<_> = (0..500).map(|key| map.insert(&format!("{batch:010}-{key:010}"), &value)).collect();
         for write in writes {
             write.await.unwrap();
         }
     }
+
     assert_eq!(map.len(), 1_000_000);
 }

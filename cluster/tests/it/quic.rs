@@ -39,11 +39,14 @@ async fn a_leave_that_times_out_frees_its_port_and_ends_its_tasks() {
     let [address] = ports.addresses();
     let small = joined(on_quic("small", any_port()).max_keys(64)).await;
     let leaver = joined(on_quic("leaver", address).join([format!("small@{}", small.local_addr())])).await;
+    // The peer cannot store this many keys, so it never confirms the hand-over.
     for key in 0..200 {
         leaver.map::<u8>("map").insert(&key.to_string(), &1).await.unwrap();
     }
+
     assert!(matches!(leaver.leave().await, Err(Error::Unconfirmed { .. })));
     drop(std::net::UdpSocket::bind(leaver.local_addr()).unwrap());
+
     let _ = small.stop().await;
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let ended = async {
@@ -59,6 +62,7 @@ async fn members_can_join_a_port_that_the_system_has_assigned() {
     let one = joined(on_quic("one", any_port())).await;
     let two = joined(on_quic("two", any_port()).join([one.local_addr().to_string()])).await;
     assert_eq!(member(&two, "one").address(), Some(one.local_addr()));
+
     let taken = on_quic("three", one.local_addr()).start().await.unwrap_err();
     assert!(matches!(&taken, Error::Options(why) if why.contains(&one.local_addr().to_string())), "{taken}");
 }
@@ -68,13 +72,16 @@ async fn a_node_rejects_writes_once_a_newer_process_has_its_name() {
     let seed = joined(on_quic("seed", any_port()).cluster_name("named")).await;
     // A node without a cluster name connects to any cluster.
     let builder = on_quic("twin", any_port()).join([format!("seed@{}", seed.local_addr())]);
-    let (older, newer) = (joined(builder.clone()).await, joined(builder).await);
+    let older = joined(builder.clone()).await;
+    let newer = joined(builder).await;
+
     let replaced = async {
         while older.is_ready() {
             sleep(SECOND / 50).await;
         }
     };
     timeout(MINUTE, replaced).await.unwrap();
+
     assert!(matches!(older.map::<u8>("map").insert("key", &1).await, Err(Error::NotJoined(_))));
     newer.map::<u8>("map").insert("key", &2).copies(2).await.unwrap();
 }
@@ -88,15 +95,18 @@ async fn nodes_with_key_files_admit_only_the_listed_peers() {
         std::fs::write(folder.0.join(name), format!("{key}\n")).unwrap();
         format!("{name}={}", public_key(&key).unwrap())
     });
+
     // All three also have the same secret, over which the key takes precedence.
     let with_key = |name, peer: &String| on_quic(name, any_port()).key_file(folder.0.join(name)).peers([peer]);
     let one = joined(with_key("one", &two_key)).await;
     let seed = [format!("one@{}", one.local_addr())];
     let three = with_key("three", &one_key).join(&seed).start().await.unwrap();
     let two = joined(with_key("two", &one_key).join(&seed)).await;
+
     two.map::<u8>("map").insert("key", &1).copies(2).await.unwrap();
     assert!(matches!(three.joined(SECOND).await, Err(Error::NotJoined(_))));
-    assert_eq!((one.map::<u8>("map").get("key").unwrap(), one.members().len()), (Some(1), 2));
+    assert_eq!(one.map::<u8>("map").get("key").unwrap(), Some(1));
+    assert_eq!(one.members().len(), 2);
 }
 
 #[tokio::test]
@@ -106,8 +116,11 @@ async fn members_dial_the_advertised_address() {
     let ports = Ports::reserve().await;
     let [address] = ports.addresses();
     let two = on_quic("two", address).advertise(public.local_addr().unwrap());
+
     // The address from which it has connected is tried first, and no longer answers.
-    joined(two.join([format!("one@{}", one.local_addr())])).await.stop().await.unwrap();
+    let two = joined(two.join([format!("one@{}", one.local_addr())])).await;
+    two.stop().await.unwrap();
+
     let (_, from) = timeout(MINUTE, public.recv_from(&mut [0; 2_048])).await.unwrap().unwrap();
     assert_eq!(from, one.local_addr());
 }
@@ -125,10 +138,13 @@ async fn a_silent_connection_is_given_up_within_six_seconds() {
     let link = UdpSocket::bind(any_port()).await.unwrap();
     let one = joined(on_quic("one", any_port())).await;
     let two = on_quic("two", any_port()).join([format!("one@{}", link.local_addr().unwrap())]).start().await.unwrap();
+
+    // The link forwards for a minute, and then falls silent.
     let _ = timeout(MINUTE, forward(&link, one.local_addr(), two.local_addr())).await;
     let views = || [member(&one, "two"), member(&two, "one")];
     let uses_link = |peer: &Member| peer.is_reachable() && peer.address() == link.local_addr().ok();
     assert!(views().iter().all(uses_link), "{:?}", views());
+
     let silent_since = Instant::now();
     while views().iter().any(uses_link) {
         assert!(silent_since.elapsed() < 6 * SECOND, "{:?}", views());

@@ -83,7 +83,8 @@ impl Client {
     }
 
     async fn write_with_library(&self, write: Write<'_>) -> Outcome {
-        let (map, counter) = (self.node.map::<String>("map"), self.node.counter("counter"));
+        let map = self.node.map::<String>("map");
+        let counter = self.node.counter("counter");
         let set = self.node.set_of::<String>("set");
         let pending = match write {
             Write::Put { key, value, ttl_s: None, copies } => map.insert(key, value).copies(copies),
@@ -114,10 +115,12 @@ impl Client {
 
     async fn state(&self) -> State {
         if !self.uses_http {
-            let (map, set) = (self.node.map("map").iter(), self.node.set_of("set").iter());
+            let map = self.node.map("map").iter();
+            let set = self.node.set_of("set").iter();
             let counter = self.node.counter("counter").get();
             return State { map: map.map(Result::unwrap).collect(), counter, set: set.map(Result::unwrap).collect() };
         }
+
         let list = async |path| {
             let page: serde_json::Value = serde_json::from_str(&self.http("GET", path, "").await.1).unwrap();
             page["entries"].as_array().unwrap().clone().into_iter()
@@ -140,13 +143,16 @@ impl Client {
 async fn run(name: &str, scenario: impl AsyncFn(&Network, [Client; 2])) {
     for (uses_http, has_disk) in [(false, false), (false, true), (true, false), (true, true)] {
         println!("HTTP: {uses_http}, disk: {has_disk}");
-        let (network, folder) = (Network::new(), Folder::new(&format!("{name}-{uses_http}")));
+        let network = Network::new();
+        let folder = Folder::new(&format!("{name}-{uses_http}"));
+
         let start = async |name| {
             let builder = network.builder(name).max_keys(8).max_text_bytes(1_000);
             let node = if has_disk { builder.data_dir(&folder.0) } else { builder }.start().await.unwrap();
             node.joined(MINUTE).await.unwrap();
             Client { node, uses_http }
         };
+
         let clients = [start("one").await, start("two").await];
         network.settled().await;
         scenario(&network, clients).await;
@@ -160,6 +166,7 @@ async fn pipelined_writes_apply_in_order_and_replicate() {
         one.pipeline(&[Write::Add(5), Write::Reset, Write::Add(2)]).await;
         one.pipeline(&[Write::Insert("x"), Write::Clear, Write::Insert("y"), Write::Insert("z"), Write::Remove("z")])
             .await;
+
         let expected = State { map: vec![("a".into(), "second".into())], counter: 2, set: vec!["y".into()] };
         assert_eq!(one.state().await, expected, "a caller should read its own writes");
         network.settled().await;
@@ -188,6 +195,8 @@ async fn writes_beyond_the_limits_change_nothing() {
         let with_ttl = Write::Put { key: "a", value: &value[..1_000], ttl_s: Some(30), copies: 1 };
         assert_eq!(one.write(with_ttl).await, Outcome::TooLong, "the TTL should count toward the size limit");
         assert_eq!(one.state().await, State::default());
+
+        // Eight keys fill the store.
         for key in 0..8 {
             assert_eq!(one.write(put(&key.to_string(), &value[..1_000])).await, Outcome::Done);
         }
@@ -195,7 +204,9 @@ async fn writes_beyond_the_limits_change_nothing() {
             assert_eq!(one.write(write).await, Outcome::Unavailable, "{write:?}");
         }
         let state = one.state().await;
-        assert_eq!((state.map.len(), state.counter, state.set.len()), (8, 0, 0));
+        assert_eq!(state.map.len(), 8);
+        assert_eq!(state.counter, 0);
+        assert!(state.set.is_empty());
     })
     .await;
 }
@@ -206,6 +217,7 @@ async fn a_write_without_enough_copies_is_unconfirmed_and_stays() {
         network.cut_off(&two.node);
         let write = Write::Put { key: "a", value: "kept", ttl_s: None, copies: 2 };
         assert_eq!(one.write(write).await, Outcome::Unconfirmed);
+
         network.heal(&two.node);
         network.settled().await;
         assert_eq!(two.state().await.map, [("a".into(), "kept".into())]);
@@ -217,10 +229,12 @@ async fn a_write_without_enough_copies_is_unconfirmed_and_stays() {
 async fn removed_and_stopped_nodes_are_not_ready_and_reject_writes() {
     run("removed", async |_, [one, two]| {
         assert!(one.is_ready().await && two.is_ready().await);
+
         one.node.remove_member("two").await.unwrap();
         sleep(MINUTE).await;
         // The only member cannot hand its data over, so the result depends on the disk.
         let _ = one.node.stop().await;
+
         for client in [one, two] {
             assert!(!client.is_ready().await);
             for write in [put("a", "value"), Write::Add(1), Write::Insert("x")] {

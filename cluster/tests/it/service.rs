@@ -60,12 +60,15 @@ async fn the_service_mounts_the_routes_of_the_node() {
         let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
         (status, String::from_utf8(body.to_vec()).unwrap())
     };
+
     assert_eq!(ask("PUT", "/cluster/keys/greetings%2Fann", "hello").await.0, 200);
     assert_eq!(one.map::<String>("greetings").get("ann").unwrap().as_deref(), Some("hello"));
     assert_eq!(ask("GET", "/cluster/keys/greetings%2Fann", "").await, (200, "hello".into()));
+
     let members: serde_json::Value = serde_json::from_str(&ask("GET", "/cluster/members", "").await.1).unwrap();
     let shown = &members["members"]["one"];
     assert!(shown["ready"] == true && shown["labels"]["zone"] == "\"a\"", "{members}");
+
     let metrics = one.metrics().await.unwrap();
     assert!(metrics.contains(r#"rumormill_node_info{name="one",label_zone="\"a\""} 1"#), "{metrics}");
     assert!(metrics.contains("\nrumormill_members 1\n") && !metrics.contains("# EOF"), "{metrics}");
@@ -78,6 +81,8 @@ async fn readers_of_a_large_value_wait_for_each_other() {
     node.joined(super::MINUTE).await.unwrap();
     node.map::<String>("pages").insert("a", &"v".repeat(60_000)).await.unwrap();
     let service = Router::new().fallback_service(node.admin_service());
+
+    // Each reader keeps its response for a second, so together they need more than the working memory.
     let read = async |number: u64| {
         tokio::time::sleep(std::time::Duration::from_millis(number)).await;
         let request = Request::get("/keys/pages%2Fa").body(Body::empty()).unwrap();
@@ -104,20 +109,30 @@ async fn a_key_with_a_ttl_expires_unless_renewed() {
         let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
         (status, serde_json::from_slice::<Value>(&body).unwrap())
     };
+
     for path in ["/keys/renewed?ttl=2", "/keys/kept?ttl=1", "/keys/kept", "/keys/gone?ttl=1&integer_value"] {
         assert_eq!(ask("PUT", path).await.0, 200, "{path}");
     }
+
     let entry = &ask("GET", "/keys?prefix=gone").await.1["entries"][0];
-    assert_eq!((&entry["value"], &entry["integer_value"], &entry["ttl"]), (&json!("7"), &json!(true), &json!(1)));
+    assert_eq!(entry["value"], "7");
+    assert_eq!(entry["integer_value"], true);
+    assert_eq!(entry["ttl"], 1);
     let store = ask("GET", "/store").await.1;
     let values: Vec<_> = store["entries"].as_array().unwrap().iter().map(|entry| entry["value"].clone()).collect();
-    assert_eq!((values, &store["count"]), (vec![json!("7"), json!("7"), json!(7)], &json!(3)));
+    assert_eq!(values, [json!("7"), json!("7"), json!(7)]);
+    assert_eq!(store["count"], 3);
+
+    // The renewals go on for longer than either TTL.
     for _ in 0..4 {
         sleep(Duration::from_millis(700)).await;
-        assert_eq!([ask("GET", "/keys/renewed").await.0, ask("PUT", "/keys/renewed?ttl=2").await.0], [200; 2]);
+        assert_eq!(ask("GET", "/keys/renewed").await.0, 200);
+        assert_eq!(ask("PUT", "/keys/renewed?ttl=2").await.0, 200);
     }
     assert_eq!(ask("GET", "/keys/gone").await.0, 404);
     assert_eq!(ask("GET", "/keys?keys_only").await.1["entries"], json!([{"key": "kept"}, {"key": "renewed"}]));
+
     sleep(Duration::from_millis(2_100)).await;
-    assert_eq!((ask("GET", "/keys/renewed").await.0, ask("GET", "/keys/kept").await), (404, (200, json!(7))));
+    assert_eq!(ask("GET", "/keys/renewed").await.0, 404);
+    assert_eq!(ask("GET", "/keys/kept").await, (200, json!(7)));
 }

@@ -60,8 +60,10 @@ async fn cost(network: &Network, nodes: &[Node], number: u64, joins: &[Duration]
     // Each node's additions sum to zero.
     let counter = timed(nodes, |node, write| node.counter("requests").add(if write % 2 == 0 { 1 } else { -1 })).await;
     let set = timed(nodes, |node, _| node.set_of::<String>("states").insert("on")).await;
+
     let join = median_ms(joins.iter().rev().take(9).copied().collect());
-    let (bytes, members) = (allocated_bytes().unwrap_or(0), nodes[0].members().len());
+    let bytes = allocated_bytes().unwrap_or(0);
+    let members = nodes[0].members().len();
     println!(
         "{number:5} instances: ms until all have a change of a map {map:.2}, counter {counter:.2}, set {set:.2}; to join {join:.1}; \
          {} KiB, {members} members, {} rows",
@@ -79,19 +81,26 @@ async fn turnover_loses_nothing_and_keeps_the_cluster_small() {
     let orders = if std::env::var_os("RUMORMILL_ONLY_COUNT").is_some() { 0 } else { count };
     let network = Network::new();
     let mut nodes: Vec<Node> = Vec::new();
-    let (mut halfway, mut joins, mut waits) = (0, Vec::new(), Vec::new());
+    let mut halfway = 0;
+    let mut joins = Vec::new();
+    let mut waits = Vec::new();
+
     for number in 0..count {
-        let (began, simulated) = (Instant::now(), tokio::time::Instant::now());
+        let began = Instant::now();
+        let simulated = tokio::time::Instant::now();
         let node = start(&network, number).await;
         joins.push(began.elapsed());
         waits.push(simulated.elapsed());
         nodes.push(node.clone());
+
         // The first one is alone.
         let copies = 2.min(nodes.len());
         node.counter("requests").add(1).copies(copies).await.unwrap();
         if number < orders {
             node.map::<u64>("orders").insert(&number.to_string(), &number).copies(copies).await.unwrap();
         }
+
+        // Every other instance crashes, and the others shut down.
         if nodes.len() > CONCURRENT {
             let oldest = nodes.remove(0);
             if number % 2 == 0 {
@@ -101,18 +110,23 @@ async fn turnover_loses_nothing_and_keeps_the_cluster_small() {
             }
         }
         sleep(START_INTERVAL).await;
+
         if number == 10 || (number + 1) % (count / 4).max(1) == 0 {
             let cost = cost(&network, &nodes, number + 1, &joins).await;
             // Until then, hash tables are still touching their reserved pages.
-            halfway = if number < count / 2 { cost.bytes } else { halfway };
+            if number < count / 2 {
+                halfway = cost.bytes;
+            }
         }
     }
+
     let longest = waits.iter().max().copied().unwrap_or_default();
     println!(
         "simulated ms until an instance is ready: median {:.0}, longest {}",
         median_ms(waits),
         longest.as_millis()
     );
+
     sleep(3 * MINUTE).await;
     let last = cost(&network, &nodes, count, &joins).await;
     assert_eq!(last.members, CONCURRENT, "departed instances should have been evicted");
@@ -122,9 +136,11 @@ async fn turnover_loses_nothing_and_keeps_the_cluster_small() {
         assert!(missing.is_empty(), "{} is missing {missing:?}", node.name());
         assert_eq!(node.counter("requests").get(), count as i64, "{}", node.name());
     }
+
     let each = last.bytes.saturating_sub(halfway) / CONCURRENT / (count as usize / 2);
     let what = if orders > 0 { "one counter and one order" } else { "one counter" };
     println!("{each} bytes at each member for each instance of the second half, with {what}");
+
     let rows = rows(&start(&network, count).await).await;
     assert!(rows <= count + 1, "each instance should leave at most one row, but a new node received {rows}");
 }

@@ -40,7 +40,8 @@ struct View {
 impl View {
     async fn of(node: &Node) -> Self {
         let watched: BTreeMap<_, _> = node.map("map").iter().map(Result::unwrap).collect();
-        let (key, total) = (node.key("key").value().await.unwrap(), node.counter("counter").get());
+        let key = node.key("key").value().await.unwrap();
+        let total = node.counter("counter").get();
         Self { reconciled: watched.clone(), watched, key, total, members: node.members() }
     }
 
@@ -61,9 +62,14 @@ fn apply(entries: &mut BTreeMap<String, u64>, change: Change<u64>) {
     };
 }
 
+/// The view that a reader updates, and the source of its pauses.
+struct Reader {
+    seen: Arc<Mutex<View>>,
+    random: Random,
+}
+
 /// Reads slowly, and cancels a call of `next` whenever it takes long.
-async fn read<T>(mut watch: Watch<T>, seen: Arc<Mutex<View>>, seed: u64, apply: fn(&mut View, T)) {
-    let mut random = Random(seed);
+async fn read<T>(mut watch: Watch<T>, Reader { seen, mut random }: Reader, apply: fn(&mut View, T)) {
     loop {
         if let Ok(item) = timeout(STEP * random.below(4) as u32, watch.next()).await {
             apply(&mut seen.lock().unwrap(), item.unwrap());
@@ -74,7 +80,10 @@ async fn read<T>(mut watch: Watch<T>, seen: Arc<Mutex<View>>, seed: u64, apply: 
 
 /// A reader of each kind. The one that reconciles has processed the current entries, and starts after a further write.
 async fn start_readers(node: &Node, readers: &mut JoinSet<()>, random: &mut Random) -> Arc<Mutex<View>> {
-    let (map, mut view, mut known) = (node.map::<u64>("map"), View::default(), BTreeMap::new());
+    let map = node.map::<u64>("map");
+    let mut view = View::default();
+    let mut known = BTreeMap::new();
+
     let mut earlier = map.watch();
     while let Ok(change) = timeout(STEP, earlier.next()).await {
         let change = change.unwrap();
@@ -84,20 +93,25 @@ async fn start_readers(node: &Node, readers: &mut JoinSet<()>, random: &mut Rand
     known.retain(|key, _| view.reconciled.contains_key(key));
     let resumed = map.reconcile(known);
     map.remove("k0").await.unwrap();
+
     let seen = Arc::new(Mutex::new(view));
-    let [a, b, c, d, e] = [(); 5].map(|()| (Arc::clone(&seen), random.below(1 << 30)));
-    readers.spawn(read(map.watch(), a.0, a.1, |view, change| apply(&mut view.watched, change)));
-    readers.spawn(read(resumed, b.0, b.1, |view, change| apply(&mut view.reconciled, change)));
-    readers.spawn(read(node.key("key").watch(), c.0, c.1, |view, value| view.key = value));
-    readers.spawn(read(node.counter("counter").watch(), d.0, d.1, |view, total| view.total = total));
-    readers.spawn(read(node.watch_members(), e.0, e.1, |view, members| view.members = members));
+    let mut reader = || Reader { seen: Arc::clone(&seen), random: Random(random.below(1 << 30)) };
+    readers.spawn(read(map.watch(), reader(), |view, change| apply(&mut view.watched, change)));
+    readers.spawn(read(resumed, reader(), |view, change| apply(&mut view.reconciled, change)));
+    readers.spawn(read(node.key("key").watch(), reader(), |view, value| view.key = value));
+    readers.spawn(read(node.counter("counter").watch(), reader(), |view, total| view.total = total));
+    readers.spawn(read(node.watch_members(), reader(), |view, members| view.members = members));
     seen
 }
 
 fn change_something(network: &Network, node: &Node, random: &mut Random) {
-    let (map, key, counter) = (node.map::<u64>("map"), node.key("key"), node.counter("counter"));
-    let (name, value) = (format!("k{}", random.below(12)), random.below(1_000));
+    let map = node.map::<u64>("map");
+    let key = node.key("key");
+    let counter = node.counter("counter");
+    let name = format!("k{}", random.below(12));
+    let value = random.below(1_000);
     let ttl = Duration::from_millis(1 + random.below(2_000));
+
     match random.below(20) {
         0..4 => map.insert(&name, &value).detach(),
         4..6 => map.insert_with_ttl(&name, &value, ttl).detach(),
@@ -119,7 +133,10 @@ fn change_something(network: &Network, node: &Node, random: &mut Random) {
 
 async fn check_against_the_store<const N: usize>(names: [&str; N], seed: u64) {
     println!("seed {seed}, nodes {names:?}");
-    let (network, mut random, mut readers, mut seen) = (Network::new(), Random(seed), JoinSet::new(), Vec::new());
+    let network = Network::new();
+    let mut random = Random(seed);
+    let mut readers = JoinSet::new();
+    let mut seen = Vec::new();
     let nodes = network.start(names).await;
     let map = nodes[0].map::<u64>("map");
     for key in 0..8 {
@@ -128,10 +145,13 @@ async fn check_against_the_store<const N: usize>(names: [&str; N], seed: u64) {
     for node in &nodes {
         seen.push(start_readers(node, &mut readers, &mut random).await);
     }
+
     let mut turn = 0;
     let mut write_busy_keys = async || {
         turn += 1;
-        BUSY_KEYS.iter().for_each(|key| map.insert(key, &turn).detach());
+        for key in BUSY_KEYS {
+            map.insert(key, &turn).detach();
+        }
         sleep(STEP).await;
     };
     for _ in 0..120 {
@@ -139,6 +159,7 @@ async fn check_against_the_store<const N: usize>(names: [&str; N], seed: u64) {
         write_busy_keys().await;
     }
     network.heal_all();
+
     // The deadlines pass, and each node has to report all other changes although the busy keys keep changing.
     let started = Instant::now();
     for (node, seen) in nodes.iter().zip(&seen) {
@@ -152,6 +173,8 @@ async fn check_against_the_store<const N: usize>(names: [&str; N], seed: u64) {
             assert!(started.elapsed() < MINUTE / 2, "{} has seen {seen:?} of {stored:?}", node.name());
         }
     }
+
+    // Once all writes have ended, the busy keys have to agree too.
     network.settled().await;
     sleep(MINUTE / 2).await;
     for (node, seen) in nodes.iter().zip(&seen) {
@@ -178,11 +201,14 @@ async fn slow_readers_see_what_their_nodes_store_despite_partitions() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_of_new_keys_hides_neither_current_entries_nor_a_removal() {
     let [node] = Network::new().start(["one"]).await;
-    let (map, mut seen) = (node.map::<u64>("map"), BTreeMap::new());
+    let map = node.map::<u64>("map");
+    let mut seen = BTreeMap::new();
     for key in ["a", "b", "y", "z"] {
         map.insert(key, &0).await.unwrap();
     }
     let mut watch = map.watch();
+
+    // Two keys arrive for each one that the watch reports.
     for turn in 0..200 {
         for new in 0..2 {
             map.insert(&format!("order-{turn:03}-{new}"), &0).await.unwrap();
@@ -192,7 +218,9 @@ async fn a_stream_of_new_keys_hides_neither_current_entries_nor_a_removal() {
         }
         apply(&mut seen, watch.next().await.unwrap());
     }
-    assert_eq!(["a", "b", "y", "z"].map(|key| seen.contains_key(key)), [false, true, true, true]);
+
+    assert!(!seen.contains_key("a"));
+    assert!(["b", "y", "z"].iter().all(|key| seen.contains_key(*key)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -201,6 +229,7 @@ async fn a_lone_node_withholds_only_the_removal_of_a_key_that_it_never_had() {
     let map = node.map::<u64>("map");
     let mut watch = map.reconcile([("never", 5), ("briefly", 5)]);
     assert!(timeout(MINUTE, watch.next()).await.is_err());
+
     map.insert("briefly", &1).await.unwrap();
     map.remove("briefly").await.unwrap();
     let change = timeout(MINUTE, watch.next()).await.unwrap().unwrap();
@@ -221,15 +250,21 @@ async fn yields(mut step: impl AsyncFnMut()) -> bool {
 async fn loops_over_ready_results_let_other_tasks_run() {
     let [node] = Network::new().start(["one"]).await;
     let map = node.map::<f64>("map");
-    (0..1_000).for_each(|key| map.insert(&key.to_string(), &1.0).detach());
+    for key in 0..1_000 {
+        map.insert(&key.to_string(), &1.0).detach();
+    }
     map.insert("last", &1.0).await.unwrap();
-    let (mut watch, mut known) = (map.watch(), Vec::new());
+
+    let mut watch = map.watch();
+    let mut known = Vec::new();
     assert!(yields(async || known.push(watch.next().await.unwrap())).await);
     assert!(yields(async || assert!(map.insert("rejected", &f64::NAN).await.is_err())).await);
     assert!(yields(async || node.joined(MINUTE).await.unwrap()).await);
+
     // The comparison continues after each batch of unchanged keys.
     let mut resumed = map.reconcile(known.into_iter().map(|change| (change.key, change.version)));
     assert_eq!(timeout(MINUTE, resumed.next()).await.unwrap().unwrap().key, "last");
+
     let mut members = node.watch_members();
     node.stop().await.unwrap_err();
     assert!(yields(async || assert!(matches!(members.next().await, Err(Error::Stopped)))).await);
@@ -240,6 +275,7 @@ async fn as_a_stream_a_watch_ends_after_its_first_error() {
     let [node] = Network::new().start(["one"]).await;
     let mut totals = node.counter("counter").watch();
     assert!(matches!(totals.next().now_or_never(), Some(Ok(0))));
+
     node.stop().await.unwrap();
     let rest: Vec<_> = futures_util::StreamExt::collect(totals).await;
     assert!(matches!(rest[..], [Err(Error::Stopped)]), "{rest:?}");
