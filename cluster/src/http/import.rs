@@ -235,6 +235,7 @@ mod tests {
         let text = format!(r#"{{"type":"set","name":"a","entries":[{}{{}}]}}"#, "{},".repeat(3 * ENTRIES_MAX));
         assert_eq!(serde_json::from_str::<Line<'_>>(&text).unwrap().entries.len(), ENTRIES_MAX + 1);
         assert!(parse_lines(text.as_bytes()).is_err());
+
         let lines = parse_lines(format!(r#"{{"type":"{}"}}"#, "x".repeat(9_999)).as_bytes()).unwrap();
         assert!(matches!(&lines[..], [Err(why)] if why.len() <= ERROR_CHARS_MAX));
     }

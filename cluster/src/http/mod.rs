@@ -278,31 +278,41 @@ mod tests {
 
     #[test]
     fn cross_origin_requests_and_rebound_host_names_are_rejected() {
-        let check = |host: &str, origin: Option<&str>, is_local| {
+        #[derive(PartialEq)]
+        enum Listener {
+            Loopback,
+            Public,
+        }
+
+        let check = |host: &str, origin: Option<&str>, listener| {
+            let is_local = listener == Listener::Loopback;
             let mut headers = HeaderMap::new();
             if let Some(origin) = origin {
                 headers.insert(ORIGIN, origin.parse().unwrap());
             }
+
             let names = ["data.example".into()];
             let over_http2 = check_origin(&headers, &format!("http://{host}/").parse().unwrap(), is_local, &names);
             headers.insert(HOST, host.parse().unwrap());
             assert_eq!(check_origin(&headers, &Uri::default(), is_local, &names), over_http2, "{host}");
             over_http2.is_ok()
         };
-        for (host, origin, is_local, is_fine) in [
-            ("127.0.0.1:7118", None, true, true),
-            ("[::1]:7118", None, true, true),
-            ("localhost", None, true, true),
-            ("localhost:7118", Some("http://localhost:7118"), true, true),
-            ("localhost:7118", Some("http://evil.example"), true, false),
-            ("localhost:7118", Some("null"), true, false),
-            ("evil.example:7118", None, true, false),
-            ("Data.Example", None, true, true),
-            ("data.example:443", Some("https://data.example:443"), true, true),
-            ("evil.example:7118", Some("http://evil.example:7118"), true, false),
-            ("n1.example:7118", None, false, true),
+
+        // Only a listener on a loopback address checks the host name.
+        assert!(check("n1.example:7118", None, Listener::Public));
+        for (host, origin, is_fine) in [
+            ("127.0.0.1:7118", None, true),
+            ("[::1]:7118", None, true),
+            ("localhost", None, true),
+            ("localhost:7118", Some("http://localhost:7118"), true),
+            ("localhost:7118", Some("http://evil.example"), false),
+            ("localhost:7118", Some("null"), false),
+            ("evil.example:7118", None, false),
+            ("Data.Example", None, true),
+            ("data.example:443", Some("https://data.example:443"), true),
+            ("evil.example:7118", Some("http://evil.example:7118"), false),
         ] {
-            assert_eq!(check(host, origin, is_local), is_fine, "{host} {origin:?} {is_local}");
+            assert_eq!(check(host, origin, Listener::Loopback), is_fine, "{host} {origin:?}");
         }
     }
 }

@@ -225,9 +225,12 @@ mod tests {
         let (events, subscription) = broadcast::channel(8);
         let (sender, mut receiver) = queue::channel(2, 100, &crate::memory::pool::Pool::new(100));
         tokio::spawn(async move { forward(subscription, &sender).await });
+
+        // The queue has space for two of them.
         for event in ["1", "2", "3", "4", "5"] {
             events.send(event.into()).unwrap();
         }
+
         let lagged = keyspace::json::event(&rumormill_core::Event::Lagged { missed: 3 });
         for expected in ["1", "2", &lagged] {
             assert_eq!(&*receiver.recv().await.unwrap(), expected);

@@ -446,8 +446,12 @@ fn write_plot(to: &mut String, title: &str, steps: impl ExactSizeIterator<Item =
 mod tests {
     use super::*;
 
-    fn row(name: &str, is_me: bool) -> Row {
-        Row { name: name.into(), agrees: is_me, heard_ms: None, is_me, connection: None }
+    fn unreachable_member(name: &str) -> Row {
+        Row { name: name.into(), agrees: false, heard_ms: None, is_me: false, connection: None }
+    }
+
+    fn this_node() -> Row {
+        Row { agrees: true, is_me: true, ..unreachable_member("n1") }
     }
 
     fn snapshot(members: Vec<Row>) -> Snapshot {
@@ -483,9 +487,10 @@ mod tests {
 
     #[test]
     fn names_are_escaped_and_every_member_has_a_row() {
-        let html = html(&snapshot(vec![row("<script>&\"'", false), row("n1", true)]));
+        let html = html(&snapshot(vec![unreachable_member("<script>&\"'"), this_node()]));
         // The only script is the page's own. The name appears in a problem and in the table.
-        assert_eq!((html.matches("<script").count(), html.matches("&lt;script&gt;&amp;&quot;&#39;").count()), (1, 2));
+        assert_eq!(html.matches("<script").count(), 1);
+        assert_eq!(html.matches("&lt;script&gt;&amp;&quot;&#39;").count(), 2);
         assert_eq!(html.matches("<tr><td>").count(), 2);
         assert!(html.contains("<dt>Named counters</dt><dd>1,200<") && !html.contains("Named sets"));
         for part in
@@ -497,20 +502,23 @@ mod tests {
 
     #[test]
     fn the_unnamed_set_and_counter_appear_only_when_they_are_in_use() {
-        let mut node = snapshot(vec![row("n1", true)]);
+        let mut node = snapshot(vec![this_node()]);
         node.tables.push(Table { name: "set_values", free: 100, size: 100 });
         node.counter = 0;
         assert!(!html(&node).to_lowercase().contains("unnamed"));
-        (node.tables[1].free, node.counter) = (98, 5);
+
+        node.tables[1].free = 98;
+        node.counter = 5;
         let html = html(&node);
         assert!(html.contains("unnamed set</dt><dd>2 <small>of 100<") && html.contains("Unnamed counter</dt><dd>5<"));
     }
 
     #[test]
     fn only_the_service_has_figures_for_redis_clients() {
-        let mut node = snapshot(vec![row("n1", true)]);
+        let mut node = snapshot(vec![this_node()]);
         assert!(html(&node).contains("<dt>Commands per second</dt><dd>12,200<"));
         assert!(html(&node).contains("now 12,200, peak 12,200"));
+
         node.is_embedded = true;
         let html = html(&node);
         assert!(!html.contains("Redis") && !html.contains("Commands") && html.contains("Evictions"), "{html}");
@@ -518,23 +526,27 @@ mod tests {
 
     #[test]
     fn an_evicting_store_needs_attention_only_if_eviction_lags() {
-        let mut node = snapshot(vec![row("n1", true)]);
+        let mut node = snapshot(vec![this_node()]);
         for (evicts_keys, free, expected) in [(false, 100_000, 1), (true, 100_000, 0), (true, 50_000, 1)] {
-            (node.evicts_keys, node.tables[0].free) = (evicts_keys, free);
+            node.evicts_keys = evicts_keys;
+            node.tables[0].free = free;
             assert_eq!(faults(&node).len(), expected, "{evicts_keys} {free}");
         }
     }
 
     #[test]
     fn faults_come_first_and_a_healthy_node_has_none() {
-        let mut node = snapshot(vec![row("n1", true)]);
+        let mut node = snapshot(vec![this_node()]);
         node.tables[0].free = 500_000;
         let well = html(&node);
         assert!(well.contains("healthy") && !well.contains("<li>"), "{well}");
 
-        node.members.extend((2..20).map(|at| row(&format!("n{at}"), false)));
+        node.members.extend((2..20).map(|at| unreachable_member(&format!("n{at}"))));
         node.tables[0].free = 0;
-        (node.not_ready, node.clock_ahead_s, node.stats.refused_full) = (Some("still joining".into()), -90, 1_234);
+        node.not_ready = Some("still joining".into());
+        node.clock_ahead_s = -90;
+        node.stats.refused_full = 1_234;
+
         let html = html(&node);
         let (top, rest) = html.split_once("<dl>").unwrap();
         assert!(top.contains("needs attention") && !rest.contains("<li>"));

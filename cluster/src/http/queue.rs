@@ -105,10 +105,18 @@ mod tests {
     #[tokio::test]
     async fn both_bounds_apply_and_an_oversized_item_travels_alone() {
         let (sender, mut receiver) = channel(2, 10, &Pool::new(0));
-        let sent = [6, 6, 4, 0].map(|bytes| sender.try_send(bytes, bytes));
-        assert_eq!(sent, [true, false, true, false]);
-        assert_eq!((receiver.recv().await, sender.try_send(99, 99)), (Some(6), false));
-        assert_eq!((receiver.recv().await, sender.try_send(99, 99)), (Some(4), true));
+
+        // The queue takes two items, of 10 bytes together.
+        assert!(sender.try_send(6, 6));
+        assert!(!sender.try_send(6, 6), "too many bytes");
+        assert!(sender.try_send(4, 4));
+        assert!(!sender.try_send(0, 0), "too many items");
+
+        assert_eq!(receiver.recv().await, Some(6));
+        assert!(!sender.try_send(99, 99));
+        assert_eq!(receiver.recv().await, Some(4));
+        assert!(sender.try_send(99, 99));
+
         drop(receiver);
         assert_eq!(sender.send(1, 1).await, None);
     }

@@ -320,23 +320,29 @@ mod tests {
 
     #[test]
     fn only_members_can_derive_each_others_keys() {
-        let (one, two) = (Identity::derived(SECRET, "n1").unwrap(), Identity::derived(SECRET, "n2").unwrap());
+        let one = Identity::derived(SECRET, "n1").unwrap();
+        let two = Identity::derived(SECRET, "n2").unwrap();
         let stranger = Identity::derived("another secret of that length", "n1").unwrap();
+
         assert_eq!(one.key_of("n2").unwrap(), public(&two.own));
         assert_eq!(two.key_of("n1").unwrap(), public(&one.own));
         assert_ne!(two.key_of("n1").unwrap(), public(&stranger.own));
         assert_ne!(one.key_of("n1"), one.key_of("n2"));
+
         // A trailing newline is not part of the secret.
         assert_eq!(Identity::derived(&format!("{SECRET}\n"), "n1").unwrap().key_of("n2"), one.key_of("n2"));
     }
 
     #[test]
     fn the_first_secret_is_used_and_all_are_accepted() {
-        let (old, new) = (new_secret(), new_secret());
+        let old = new_secret();
+        let new = new_secret();
         let with = |text: &str| Identity::derived(text, "n1").unwrap();
+
         let both = with(&format!("{new}\r\n{old}\n\n"));
         assert_eq!(both.own(), with(&new).own());
         assert_eq!(both.keys_of("n2"), [with(&new).key_of("n2").unwrap(), with(&old).key_of("n2").unwrap()]);
+
         // A single secret keeps the meaning that it had before rotation was supported.
         let other = format!("{old}\nand more");
         assert_eq!(with(&other).keys_of("n2"), [public(&derive(other.as_bytes(), "n2"))]);
@@ -344,7 +350,8 @@ mod tests {
 
     #[test]
     fn comments_and_cr_are_skipped_but_the_raw_text_still_works() {
-        let (old, new) = (new_secret(), new_secret());
+        let old = new_secret();
+        let new = new_secret();
         let key = |secret: &str| public(&derive(secret.as_bytes(), "n2"));
         for text in
             [format!("# ours\n{old}\n  # next\n{new}"), format!("{old} # ours\r\n{new}"), format!("{old}\r{new}")]
@@ -353,6 +360,7 @@ mod tests {
             assert_eq!(public(&identity.own), key(&old), "{text:?}");
             assert_eq!(identity.keys_of("n2"), [key(&old), key(&new), key(&text)], "{text:?}");
         }
+
         for text in ["# a passphrase that looks like a comment", "a long passphrase # with a hash sign"] {
             assert_eq!(Identity::derived(text, "n1").unwrap().keys_of("n2"), [key(text)]);
         }
@@ -375,7 +383,8 @@ mod tests {
 
     #[test]
     fn with_a_key_list_only_listed_names_have_a_key() {
-        let (one, two) = (new_secret(), new_secret());
+        let one = new_secret();
+        let two = new_secret();
         let peer = format!("n2={}", public_key(&two).unwrap());
         let identity = Identity::listed(&one, &[peer]).unwrap();
         assert_eq!(identity.key_of("n2").unwrap(), public(&secret_key(&two).unwrap()));

@@ -202,6 +202,7 @@ mod tests {
             }
             assert_eq!(book.addresses("n2"), [address(3)]);
         }
+
         // Only this node can change its own entry.
         assert!(!book().merge(entry("n1", 9, 9, 9)));
     }
@@ -213,7 +214,10 @@ mod tests {
             book.merge(entry(&format!("m{at}"), 1, 0, 2));
         }
         assert_eq!(book.others.len(), NODES_MAX);
-        (0..100).for_each(|port| book.observe(&"m1".into(), address(port)));
+
+        for port in 0..100 {
+            book.observe(&"m1".into(), address(port));
+        }
         let long = AddressEntry { addresses: (0..100).map(address).collect(), ..entry("m1", 2, 0, 0) };
         assert!(book.merge(long));
         assert!(book.addresses("m1").len() <= 2 * ADDRESSES_MAX);
@@ -222,8 +226,10 @@ mod tests {
     #[test]
     fn books_with_the_same_members_have_the_same_hash() {
         let members: BTreeSet<Arc<str>> = ["n1".into(), "n2".into()].into();
-        let (mut one, mut other) = (book(), AddressBook::new("n2".into(), 7, vec![address(2)], Vec::new()));
+        let mut one = book();
+        let mut other = AddressBook::new("n2".into(), 7, vec![address(2)], Vec::new());
         assert_ne!(one.hash(&members), other.hash(&members));
+
         one.merge(other.own().clone());
         other.merge(one.own().clone());
         one.merge(entry("no member", 1, 0, 3));

@@ -127,6 +127,12 @@ mod tests {
     #[test]
     fn the_key_changes_only_after_a_failed_handshake() {
         let mut fallback = KeyFallback::default();
-        assert_eq!([0, 2, 2, 3, 3].map(|failed| fallback.next(failed)), [None, Some(true), None, Some(false), None]);
+
+        // The argument counts all failed handshakes so far. Each new failure switches to the other key.
+        assert_eq!(fallback.next(0), None);
+        assert_eq!(fallback.next(2), Some(true));
+        assert_eq!(fallback.next(2), None);
+        assert_eq!(fallback.next(3), Some(false));
+        assert_eq!(fallback.next(3), None);
     }
 }

@@ -332,23 +332,34 @@ mod tests {
         let sides: BTreeMap<_, _> = nodes.iter().map(|node| (Arc::clone(&node.name), node.side)).collect();
         for at in 0..nodes.len() {
             let Node { name, eviction, members, side: side @ Some(_) } = &mut nodes[at] else { continue };
-            let (me, side) = (Arc::clone(name), *side);
+            let me = Arc::clone(name);
+            let side = *side;
             eviction.tick(members.iter().filter(|name| **name != me).map(|name| (name, sides[name] == side)), 0);
+
             if let Some((names, after)) = eviction.propose(&me) {
-                for other in 0..nodes.len() {
-                    if other != at && nodes[other].side == side {
-                        let agreed: Vec<_> =
-                            names.iter().filter(|name| nodes[other].eviction.agrees(name, after)).cloned().collect();
-                        let peer = Arc::clone(&nodes[other].name);
-                        nodes[at].eviction.on_vote(&peer, &agreed);
-                    }
-                }
+                collect_votes(nodes, at, &names, after);
             }
+
+            // A decision reaches the proposer's side only.
             for name in nodes[at].eviction.take_decided() {
                 for node in nodes.iter_mut().filter(|node| node.side == side) {
                     node.members.remove(&name);
                 }
             }
+        }
+    }
+
+    /// Lets the other nodes on the proposer's side vote on evicting `names`.
+    fn collect_votes(nodes: &mut [Node], proposer: usize, names: &[Arc<str>], after: Duration) {
+        for at in (0..nodes.len()).filter(|at| *at != proposer) {
+            let voter = &nodes[at];
+            if voter.side != nodes[proposer].side {
+                continue;
+            }
+
+            let agreed: Vec<_> = names.iter().filter(|name| voter.eviction.agrees(name, after)).cloned().collect();
+            let name = Arc::clone(&voter.name);
+            nodes[proposer].eviction.on_vote(&name, &agreed);
         }
     }
 
@@ -364,15 +375,18 @@ mod tests {
             for cut in 1..count {
                 let mut nodes = nodes(count);
                 run(&mut nodes, 2 * PARTITION_TIMEOUT).await;
+
                 // Connections do not all time out at once.
                 for at in 0..cut {
                     nodes[at].side = Some(1);
                     step(&mut nodes).await;
                 }
                 run(&mut nodes, 2 * AFTER).await;
-                let kept = |at: usize| nodes[at].members.len();
-                let left = |part: usize| if 2 * part > count { part } else { count };
-                assert_eq!((kept(0), kept(count - 1)), (left(cut), left(count - cut)), "{cut} of {count}");
+
+                // A majority keeps only itself, and a minority or a half keeps all.
+                let expected = |side_size: usize| if 2 * side_size > count { side_size } else { count };
+                assert_eq!(nodes[0].members.len(), expected(cut), "{cut} of {count}");
+                assert_eq!(nodes[count - 1].members.len(), expected(count - cut), "{cut} of {count}");
             }
         }
     }
@@ -381,12 +395,16 @@ mod tests {
     async fn an_open_proposal_ends_when_the_node_loses_its_majority() {
         let mut nodes = nodes(3);
         run(&mut nodes, 2 * PARTITION_TIMEOUT).await;
-        let (eviction, [voter, candidate]) = (&mut nodes[0].eviction, ["n1", "n2"].map(Arc::from));
+        let eviction = &mut nodes[0].eviction;
+        let [voter, candidate] = ["n1", "n2"].map(Arc::from);
+
         // The voter still reaches the candidate, so it never agrees.
         while eviction.propose("n0").is_none() {
             advance(SECOND).await;
             eviction.tick([(&voter, true), (&candidate, false)].into_iter(), 0);
         }
+
+        // The voter becomes unreachable too.
         for _ in 0..10 {
             advance(SECOND).await;
             eviction.tick([(&voter, false), (&candidate, false)].into_iter(), 0);
@@ -402,6 +420,7 @@ mod tests {
             nodes[at].side = None;
         }
         run(&mut nodes, 2 * AFTER).await;
+
         assert_eq!(nodes[8].members.len(), 2);
     }
 
@@ -411,6 +430,7 @@ mod tests {
         run(&mut nodes, SECOND).await;
         let missed: Arc<str> = "n3".into();
         nodes[3].side = None;
+
         let mut evicted_after = 0;
         while nodes[0].members.contains(&missed) {
             // Each minute one node restarts, and learns the downtimes from another.
@@ -433,10 +453,13 @@ mod tests {
             run(&mut nodes, SECOND).await;
             nodes[2].side = None;
             run(&mut nodes, AFTER - 10 * SECOND).await;
+
+            // Just before the eviction is due, an hour passes on the monotonic clock, or only on the wall clock.
             advance(Duration::from_millis(paused_ms)).await;
             let Node { eviction, members, .. } = &mut nodes[0];
             eviction.tick(members.iter().skip(1).map(|name| (name, **name == *"n1")), suspended_ms * 1_000);
             eviction.ticked_wall_us = 0;
+
             run(&mut nodes, AFTER - 10 * SECOND).await;
             assert_eq!(nodes[0].members.len(), 3);
             run(&mut nodes, AFTER).await;
@@ -446,25 +469,30 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_member_that_shuts_down_right_after_its_admission_has_departed() {
-        let (mut eviction, name) = (Eviction::new(Some(AFTER), 0), Arc::<str>::from("n2"));
+        let mut eviction = Eviction::new(Some(AFTER), 0);
+        let name = Arc::<str>::from("n2");
         eviction.on_connected(&name);
         // The node is connected, but not a member yet.
         eviction.tick([].into_iter(), 0);
+
         eviction.on_clean_shutdown(&name);
         eviction.tick([(&name, false)].into_iter(), 0);
         assert_eq!(eviction.departed().collect::<Vec<_>>(), [&name]);
+
         eviction.tick([].into_iter(), 0);
         assert_eq!(eviction.departed().count(), 0, "a non-member should not be tracked as departed");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_member_that_crashes_right_after_its_admission_is_suspected() {
-        let (mut eviction, [me, name]) = (Eviction::new(Some(AFTER), 0), ["n1", "n2"].map(Arc::<str>::from));
+        let mut eviction = Eviction::new(Some(AFTER), 0);
+        let [me, name] = ["n1", "n2"].map(Arc::<str>::from);
         eviction.note_members(&Arc::new([Arc::clone(&me)].into()), |_| false);
         eviction.on_connected(&name);
         // The node is connected, but not a member yet.
         eviction.tick([].into_iter(), 0);
         eviction.note_members(&Arc::new([me, Arc::clone(&name)].into()), |member| member == "n2");
+
         for _ in 0..2 * AFTER.as_secs() {
             advance(SECOND).await;
             eviction.tick([(&name, false)].into_iter(), 0);
@@ -474,12 +502,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn extreme_downtimes_and_timeouts_do_not_overflow() {
-        let (mut eviction, names) = (Eviction::new(Some(Duration::MAX), 0), ["n1", "n3"].map(Arc::<str>::from));
+        let mut eviction = Eviction::new(Some(Duration::MAX), 0);
+        let names = ["n1", "n3"].map(Arc::<str>::from);
         eviction.on_reported([(Arc::clone(&names[1]), u64::MAX)].into(), &BTreeSet::new());
+
         for _ in 0..3 {
             advance(SECOND).await;
             eviction.tick(names.iter().zip([true, false]), 0);
         }
+
         assert_eq!(eviction.unreachable_for("n3"), Duration::MAX);
         assert_eq!(eviction.propose("n2"), Some((vec!["n3".into()], Duration::MAX)));
     }

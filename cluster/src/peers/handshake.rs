@@ -188,11 +188,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_lookup_neither_delays_a_known_address_nor_is_ignored() {
-        let (network, key) = (Network::default(), [2; 32]);
-        let (one, _two) = (network.node([1; 32], 1), network.node(key, 2));
+        let network = Network::default();
+        let key = [2; 32];
+        let one = network.node([1; 32], 1);
+        let _two = network.node(key, 2);
         let at = |port| vec![SocketAddr::from(([127, 0, 0, 1], port))];
+
+        // The known address is right, and the lookup never ends.
         let silent = timeout(HANDSHAKE_TIMEOUT, dial(&one, &[key], at(2), std::future::pending())).await;
         assert!(matches!(silent, Ok(Ok(_))));
+
+        // The known address is wrong, and only the lookup has the right one.
         let slow = async {
             sleep(4 * LOOKUP_HEAD_START).await;
             Ok(at(2))

@@ -417,9 +417,11 @@ mod tests {
         let seeds = ["n1@slow.test", "n2@slow.test"].map(|text| crate::config::address::seed(text).unwrap());
         let mut joiner = Joiner::new(SeedList::new(&seeds, "n1", &alone.members, false), "n1", 1);
         let discovery = Discovery::new(Vec::new(), Vec::new());
+
         sleep(2 * BOOTSTRAP_TIMEOUT).await;
         joiner.observe(&alone, discovery.survey(), |_| SeedState::Down);
         assert!(joiner.progress(&alone, &discovery).is_some());
+
         joiner.on_unreachable("n2", &Disconnect::Failed("no answer".into()));
         joiner.observe(&alone, discovery.survey(), |_| SeedState::Down);
         assert_eq!(joiner.progress(&alone, &discovery), None);
@@ -434,10 +436,12 @@ mod tests {
         let nodes = vec![Target { name: "n3".into(), host: None }];
         let mut joiner = Joiner::new(SeedList { nodes, ..SeedList::default() }, "n1", 1);
         let mut asked = |members: &[&str]| joiner.next_request(&replica(members), |_| true).map(|(name, _)| name);
+
         for _ in 0..10 {
             sleep(REQUEST_TIMEOUT).await;
             assert_eq!(asked(&["n1", "n2", "n3"]), None);
         }
+
         assert_eq!(asked(&["n1", "n2"]), None);
         sleep(MERGE_DELAY).await;
         assert_eq!(asked(&["n1", "n2"]), Some("n3".into()));
@@ -447,14 +451,17 @@ mod tests {
     fn only_configured_seeds_are_dialed_after_they_have_left() {
         let target = |name: &str| Target { name: name.into(), host: None };
         let mut joiner = Joiner::new(SeedList { nodes: vec![target("seed")], ..SeedList::default() }, "me", 1);
-        ["seed", "peer"].map(Arc::from).iter().for_each(|name| joiner.on_recognized(name));
-        ["seed", "invited"].into_iter().for_each(|name| joiner.add(target(name), Origin::Command));
+        joiner.on_recognized(&"seed".into());
+        joiner.on_recognized(&"peer".into());
+        joiner.add(target("seed"), Origin::Command);
+        joiner.add(target("invited"), Origin::Command);
         let mut dialed = |members: &[&str]| {
             let members = Arc::new(members.iter().map(|name| Arc::from(*name)).collect());
             let replica = ReplicaStatus { members, ..ReplicaStatus::default() };
             joiner.observe(&replica, Survey::default(), |_| SeedState::Down);
             joiner.names().cloned().collect::<Vec<_>>().join(" ")
         };
+
         assert_eq!(dialed(&["me"]), "invited peer seed");
         assert_eq!(dialed(&["me", "seed"]), "invited seed");
         assert_eq!(dialed(&["me", "seed", "invited"]), "invited seed");
@@ -469,6 +476,7 @@ mod tests {
         let mut joiner = Joiner::new(SeedList { nodes, ..SeedList::default() }, "me", 1);
         joiner.add(seed(0), Origin::Command);
         joiner.add(seed(999), Origin::Command);
+
         assert_eq!(joiner.names().count(), SEEDS_MAX);
         assert_eq!(["ignoring the seed", "seed n256:", "seed n999:"].map(|text| log.count(text)), [2, 1, 1]);
 

@@ -145,15 +145,20 @@ mod tests {
         let [announced, observed] = [2, 5].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let state = ClusterState { ids: [7].into(), ..ClusterState::default() };
         let (mut files, mut book) = open(&folder);
+
         // On this runtime's single thread, these tasks cannot finish before the first `await`.
-        (files.addresses.writing, files.cluster.writing) = (Some(tokio::spawn(async {})), Some(tokio::spawn(async {})));
+        files.addresses.writing = Some(tokio::spawn(async {}));
+        files.cluster.writing = Some(tokio::spawn(async {}));
         book.merge(AddressEntry { name: "n2".into(), born: 1, revision: 0, addresses: vec![announced] });
         book.observe(&"n2".into(), observed);
         files.save(&mut book, Some(state.clone()));
         files.close(&mut book, Some(state.clone())).await;
         assert!(book.take_unsaved().is_none());
+
         let (files, book) = open(&folder);
-        assert_eq!((files.saved_cluster, book.addresses("n2")), (state, vec![observed, announced]));
+        assert_eq!(files.saved_cluster, state);
+        assert_eq!(book.addresses("n2"), [observed, announced]);
+
         fs::write(folder.join("addresses.json"), "[{").unwrap();
         assert_eq!(open(&folder).1.addresses("n2"), []);
         fs::remove_dir_all(folder).unwrap();

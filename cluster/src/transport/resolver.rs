@@ -80,11 +80,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_late_result_serves_the_next_attempt_once_unless_it_is_outdated() {
         let resolver = Resolver::default();
-        assert_eq!([attempt(&resolver, 1).await, attempt(&resolver, 2).await], [None, Some(1)]);
+
+        // The second attempt takes over the lookup that is still in flight.
+        assert_eq!(attempt(&resolver, 1).await, None);
+        assert_eq!(attempt(&resolver, 2).await, Some(1));
+
+        // A result waits for the next attempt, and serves only that one.
         assert_eq!(attempt(&resolver, 3).await, None);
         sleep(RESULT_TIMEOUT / 2).await;
-        assert_eq!([attempt(&resolver, 4).await, attempt(&resolver, 5).await], [Some(3), None]);
+        assert_eq!(attempt(&resolver, 4).await, Some(3));
+        assert_eq!(attempt(&resolver, 5).await, None);
+
+        // The result of lookup 5 is outdated.
         sleep(2 * RESULT_TIMEOUT).await;
-        assert_eq!([attempt(&resolver, 6).await, attempt(&resolver, 7).await], [None, Some(6)]);
+        assert_eq!(attempt(&resolver, 6).await, None);
+        assert_eq!(attempt(&resolver, 7).await, Some(6));
     }
 }

@@ -12,6 +12,14 @@ fn node(secret: u8, listen: &[&str]) -> (Quic, Key) {
     (Quic::bind(&[secret; 32], &listen, 1_000, Arc::default()).unwrap(), key)
 }
 
+/// Returns the ends of a new connection at `from` and at `to`, whose key is `key`.
+async fn connect(from: &Quic, to: &Quic, key: Key) -> (QuicConnection, QuicConnection) {
+    let keys = [key];
+    let addresses = to.addresses();
+    let (made, taken) = tokio::join!(from.dial(&keys, &addresses), to.accept());
+    (made.unwrap(), taken.unwrap())
+}
+
 impl Inbox for mpsc::Sender<usize> {
     async fn deliver(&self, message: Bytes) -> bool {
         self.send(message.len()).await.is_ok()
@@ -20,16 +28,18 @@ impl Inbox for mpsc::Sender<usize> {
 
 #[tokio::test]
 async fn short_messages_do_not_overtake_a_bulk_transfer() {
-    let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));
-    let (keys, addresses) = ([key], two.addresses());
-    let (made, taken) = tokio::join!(one.dial(&keys, &addresses), two.accept());
-    let (made, taken) = (made.unwrap(), taken.unwrap());
+    let (one, _) = node(1, &LISTEN[..1]);
+    let (two, key) = node(2, &LISTEN[..1]);
+    let (made, taken) = connect(&one, &two, key).await;
     let (inbox, mut received) = mpsc::channel(8);
     tokio::spawn(async move { taken.receive(Arc::new(inbox)).await });
+
     let sizes = [200_000, 100_000, 5_000, 10];
+
     for size in sizes {
         made.send_unreliable(vec![0; size].into()).await.unwrap();
     }
+
     for size in sizes {
         assert_eq!(received.recv().await, Some(size));
     }
@@ -37,15 +47,18 @@ async fn short_messages_do_not_overtake_a_bulk_transfer() {
 
 #[tokio::test]
 async fn an_abandoned_message_is_released_and_no_part_of_it_is_delivered() {
-    let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));
-    let (keys, addresses) = ([key], two.addresses());
-    let (made, taken) = tokio::join!(one.dial(&keys, &addresses), two.accept());
-    let (made, taken, (guard, released)) = (made.unwrap(), taken.unwrap(), tokio::sync::oneshot::channel::<()>());
+    let (one, _) = node(1, &LISTEN[..1]);
+    let (two, key) = node(2, &LISTEN[..1]);
+    let (made, taken) = connect(&one, &two, key).await;
+    let (guard, released) = tokio::sync::oneshot::channel::<()>();
+
     // The peer does not read yet, so flow control keeps the call from finishing.
     let mut sent = std::pin::pin!(made.send_unreliable(crate::memory::pool::guarded(vec![0; HUGE_BYTES], guard)));
     assert!(timeout(Duration::from_millis(20), &mut sent).await.is_err());
+
     made.abandon_signal().notify_waiters();
     assert_eq!(futures_util::FutureExt::now_or_never(sent), Some(Ok(())));
+
     let (inbox, mut received) = mpsc::channel(8);
     tokio::spawn(async move { taken.receive(Arc::new(inbox)).await });
     made.send_reliable(vec![0; 10].into()).await.unwrap();
@@ -55,12 +68,15 @@ async fn an_abandoned_message_is_released_and_no_part_of_it_is_delivered() {
 
 #[tokio::test]
 async fn unread_streams_are_bounded_and_delay_no_other_traffic() {
-    let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));
-    let (keys, addresses) = ([key], two.addresses());
-    let (gossip, gossip_end) = tokio::join!(one.dial(&keys, &addresses), two.accept());
-    let (tunnel, tunnel_end) = tokio::join!(one.dial_tunnel(key, addresses[0]), two.accept());
-    let (tunnel, tunnel_end) = (tunnel.unwrap(), tunnel_end.unwrap());
+    let (one, _) = node(1, &LISTEN[..1]);
+    let (two, key) = node(2, &LISTEN[..1]);
+    let (gossip, gossip_end) = connect(&one, &two, key).await;
+    let (tunnel, tunnel_end) = tokio::join!(one.dial_tunnel(key, two.addresses()[0]), two.accept());
+    let tunnel = tunnel.unwrap();
+    let tunnel_end = tunnel_end.unwrap();
     tunnel_end.allow_streams();
+
+    // Each direction of each stream takes this much, and then blocks.
     let window = STREAM_WINDOW_BYTES as usize + QUEUED_BYTES_MAX;
     let mut streams = Vec::new();
     for _ in 0..8 {
@@ -72,8 +88,11 @@ async fn unread_streams_are_bounded_and_delay_no_other_traffic() {
         assert!(timeout(Duration::from_millis(20), accepted.write_u8(7)).await.is_err());
         streams.push((opened, accepted));
     }
-    gossip_end.as_ref().unwrap().send_reliable(Bytes::from_static(b"hello")).await.unwrap();
-    assert_eq!(gossip.unwrap().receive_first(5).await.unwrap(), "hello");
+
+    gossip_end.send_reliable(Bytes::from_static(b"hello")).await.unwrap();
+    assert_eq!(gossip.receive_first(5).await.unwrap(), "hello");
+
+    // What was written arrives, although its writer is dropped.
     let (mut last, accepted) = streams.pop().unwrap();
     drop(accepted);
     assert_eq!(last.read_to_end(&mut Vec::new()).await.unwrap(), window);
@@ -122,19 +141,28 @@ async fn every_stream_of_a_busy_tunnel_makes_progress() {
 
 #[tokio::test]
 async fn a_node_is_reached_at_any_address_but_only_with_its_key() {
-    let ((one, key), (two, its_key)) = (node(1, &LISTEN), node(2, &LISTEN));
+    let (one, key) = node(1, &LISTEN);
+    let (two, its_key) = node(2, &LISTEN);
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     for address in two.addresses() {
-        let (keys, addresses) = ([key, its_key], [silent.local_addr().unwrap(), address]);
+        let keys = [key, its_key];
+        let addresses = [silent.local_addr().unwrap(), address];
         let (made, taken) = tokio::join!(one.dial(&keys, &addresses), two.accept());
-        let (made, taken) = (made.unwrap(), taken.unwrap());
-        assert_eq!((made.key(), made.address(), taken.key()), (its_key, Some(address), key));
+        let made = made.unwrap();
+        let taken = taken.unwrap();
+        assert_eq!(made.key(), its_key);
+        assert_eq!(made.address(), Some(address));
+        assert_eq!(taken.key(), key);
+
         made.send_reliable(Bytes::from_static(b"hello")).await.unwrap();
         assert_eq!(taken.receive_first(5).await.unwrap(), "hello");
         made.close(CloseReason::Duplicate);
         assert_eq!(taken.receive_first(5).await, Err(Disconnect::Closed(CloseReason::Duplicate)));
     }
+
     assert_eq!(one.dial(&[key], &two.addresses()).await.unwrap_err(), Disconnect::Closed(CloseReason::Stranger));
+
+    // A node without an IPv6 socket cannot dial an IPv6 address.
     let (narrow, _) = node(3, &LISTEN[..1]);
     assert!(matches!(narrow.dial(&[its_key], &two.addresses()[1..]).await, Err(Disconnect::Failed(_))));
 }
