@@ -265,12 +265,13 @@ mod tests {
             let mut periodic = port.open_pool(1).await.remove(0);
             let mut abandoned = Vec::new();
 
+            // In each round, the abandoned connections take the free places a second before the periodic one needs one.
             for _ in 0..8 {
                 abandoned.extend(port.open_pool(5).await);
-                sleep(HEADER_TIMEOUT + SECOND).await;
+                sleep(SECOND).await;
                 assert!(is_answered(&mut periodic).await);
+                sleep(HEADER_TIMEOUT + SECOND).await;
             }
-            sleep(HEADER_TIMEOUT + SECOND).await;
 
             let mut still_open = 0;
             for client in abandoned.iter_mut().chain([&mut periodic]) {
