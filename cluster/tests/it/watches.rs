@@ -125,7 +125,7 @@ fn change_something(network: &Network, node: &Node, random: &mut Random) {
         14 => counter.reset().detach(),
         15 => node.set_label("load", value.to_string()).unwrap(),
         16 => node.remove_label("load"),
-        17 => node.set_ready(value % 2 == 0),
+        17 => node.set_ready(value.is_multiple_of(2)),
         18 => network.cut_off(node),
         _ => network.heal_all(),
     }

@@ -418,7 +418,7 @@ mod tests {
         parse_with(bytes, Verification::On)
     }
 
-    #[derive(PartialEq)]
+    #[derive(Clone, Copy, PartialEq)]
     enum Verification {
         On,
         Off,

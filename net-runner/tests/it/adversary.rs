@@ -162,7 +162,7 @@ fn careless_network(server: SocketAddr) -> (SocketAddr, Arc<AtomicU64>) {
                 let _ = out.send_to(&packet[..len], receiver);
 
                 // One in eight is followed by a replay of its predecessor.
-                if chance % 8 == 0 && !previous.is_empty() {
+                if chance.is_multiple_of(8) && !previous.is_empty() {
                     let _ = out.send_to(&previous, receiver);
                 }
                 previous = packet[..len].to_vec();
