@@ -353,11 +353,11 @@ impl<S: Product> Engine<S> {
     /// Rejects local changes, because this node is leaving or was removed.
     #[inline(always)]
     fn reject_local_changes(&mut self) {
-        self.replica.retire(true);
+        self.replica.set_removed(true);
     }
 
     #[inline(always)]
     fn accept_local_changes(&mut self) {
-        self.replica.retire(false);
+        self.replica.set_removed(false);
     }
 }

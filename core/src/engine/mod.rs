@@ -355,7 +355,7 @@ impl<S: Product> Engine<S> {
         let new_row = self.replica.take_epoch(epoch);
         if new_row.is_err() {
             // The row table is full. Reject changes, because their dots could collide with existing dots.
-            self.replica.over_bound(true);
+            self.replica.set_over_bound(true);
 
             // The log must not record an epoch that has no row.
             if let Some(own) = self.replica.own_row() {

@@ -55,7 +55,7 @@ impl<S: Product> Journal<S> {
         self.write_preamble(&mut writer, replica, incarnation, clocks);
         if !self.purged.is_empty() {
             // The slots of these keys may have been reused, so recovery must free them first.
-            writer.purged(&self.purged);
+            writer.packed_purge_record(&self.purged);
         }
 
         let has_all_new_entries = self.write_new_entries(&mut writer, replica);
@@ -70,7 +70,7 @@ impl<S: Product> Journal<S> {
             self.write_frontiers(&mut writer, replica);
             if self.progress.checkpointing {
                 for range in transactions {
-                    writer.range([keyspace::transaction(&replica.causality, *range)].into_iter());
+                    writer.purge_record([keyspace::transaction(&replica.causality, *range)].into_iter());
                 }
                 writer.whole(self.progress.checkpoint, self.progress.bytes + writer.written() as u64);
             }
@@ -170,7 +170,7 @@ impl<S: Product> Journal<S> {
 
         writer.changes(self.places.name(&replica.causality, own), replica.own_seq() + 1, replica.staged_bytes());
         for range in transactions.iter().filter(|range| range.row == own && range.after >= replica.own_seq()) {
-            writer.range([keyspace::transaction(&replica.causality, *range)].into_iter());
+            writer.purge_record([keyspace::transaction(&replica.causality, *range)].into_iter());
         }
     }
 
@@ -234,7 +234,7 @@ impl<S: Product> Journal<S> {
                     return Written { last: written.last, is_complete: false };
                 }
 
-                writer.range(keyspace::opening(&replica.causality, hole, anchor));
+                writer.purge_record(keyspace::opening(&replica.causality, hole, anchor));
                 after = hole.last;
             }
         }

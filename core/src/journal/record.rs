@@ -21,6 +21,7 @@ const CHANGES: u8 = 3;
 const STATE: u8 = 4;
 const COVERED: u8 = 5;
 const WHOLE: u8 = 6;
+/// Read as [`Record::Forgotten`].
 const PURGED: u8 = 7;
 const NODES: u8 = 8;
 const CLOCK: u8 = 9;
@@ -114,8 +115,8 @@ pub enum Record<'r> {
         /// The dot.
         frontier: u64,
     },
-    /// Purged tombstones. Each removes the earlier records' entry for its key, unless that entry is newer. From
-    /// version 3 on, other entries open and close holes.
+    /// The *purge record*. Each of its tombstones removes the earlier records' entry for its key, unless that entry is
+    /// newer. From version 3 on, other entries open and close holes, or delimit transactions.
     Forgotten(Entries<'r>),
     /// Completes a checkpoint: the batches from `first` onwards contain the whole state.
     Whole {
@@ -325,9 +326,13 @@ impl<'s, W: Sink> Writer<'s, W> {
         self.raw(head.get(..len).unwrap_or(&head));
     }
 
+    fn varint(&mut self, number: u64) {
+        let (bytes, len) = varint(number);
+        self.raw(bytes.get(..len).unwrap_or(&bytes));
+    }
+
     fn text(&mut self, text: &str) {
-        let (bytes, count) = varint(text.len() as u64);
-        self.raw(bytes.get(..count).unwrap_or(&bytes));
+        self.varint(text.len() as u64);
         self.raw(text.as_bytes());
     }
 
@@ -343,8 +348,7 @@ impl<'s, W: Sink> Writer<'s, W> {
     }
 
     fn ids<'a>(&mut self, count: usize, ids: impl Iterator<Item = &'a str>) {
-        let (bytes, len) = varint(count as u64);
-        self.raw(bytes.get(..len).unwrap_or(&bytes));
+        self.varint(count as u64);
         ids.for_each(|id| self.text(id));
     }
 
@@ -374,15 +378,15 @@ impl<'s, W: Sink> Writer<'s, W> {
         self.raw(&[END]);
     }
 
-    /// Writes a record of purged entries that describes a range of dots.
-    pub(super) fn range<'e>(&mut self, entries: impl Iterator<Item = Entry<'e>>) {
+    /// Writes a purge record ([`Record::Forgotten`]) whose entries describe a range of dots.
+    pub(super) fn purge_record<'e>(&mut self, entries: impl Iterator<Item = Entry<'e>>) {
         self.raw(&[PURGED]);
         entries.for_each(|entry| self.entry(&entry));
         self.end();
     }
 
-    /// Writes purged tombstones that are already packed.
-    pub(super) fn purged(&mut self, packed: &[u8]) {
+    /// Like [`Writer::purge_record`], for entries that are already packed.
+    pub(super) fn packed_purge_record(&mut self, packed: &[u8]) {
         self.raw(&[PURGED]);
         self.raw(packed);
         self.raw(&[END]);

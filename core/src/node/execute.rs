@@ -180,7 +180,7 @@ impl<S: Application> Member<S> {
         let mark = self.engine.replica.staged_mark();
         let receipt = match write(self) {
             // Even a write that changes nothing waits for the staged changes.
-            Ok(executed) => Ok(self.issue_receipt(executed, true)),
+            Ok(executed) => Ok(self.issue_receipt(executed)),
             Err(error) => {
                 // An operation with several changes may have staged some of them before it failed.
                 self.engine.replica.unstage(mark);
@@ -192,11 +192,17 @@ impl<S: Application> Member<S> {
         receipt
     }
 
+    /// A receipt that is committed once the changes staged so far are durable.
     #[inline]
-    pub(super) fn issue_receipt(&self, Executed { stamp_us, counter }: Executed, awaits_disk: bool) -> Receipt {
-        let needs_ticket = awaits_disk && self.engine.replica.staged() > 0;
-        let ticket = needs_ticket.then(|| self.ticket());
-        Receipt { stamp_us, counter, epoch: self.epoch(), seq: self.latest_change(), ticket }
+    pub(super) fn issue_receipt(&self, executed: Executed) -> Receipt {
+        let ticket = (self.engine.replica.staged() > 0).then(|| self.ticket());
+        Receipt { ticket, ..self.issue_committed_receipt(executed) }
+    }
+
+    /// A receipt for a result that depends on no staged change.
+    #[inline]
+    pub(super) fn issue_committed_receipt(&self, Executed { stamp_us, counter }: Executed) -> Receipt {
+        Receipt { stamp_us, counter, epoch: self.epoch(), seq: self.latest_change(), ticket: None }
     }
 
     pub(super) fn count_error(&mut self, error: OperationError) -> OperationError {

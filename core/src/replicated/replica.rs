@@ -80,7 +80,7 @@ pub struct Replica<S: Product> {
     /// If this node has continued an earlier row, the last dot of the changes that it moved there; otherwise 0.
     pub(crate) continued_seq: u64,
     /// The row for the next change; `None` while changes are rejected.
-    open: Option<RowId>,
+    writable_row: Option<RowId>,
     /// Whether this node is leaving or was removed, and therefore rejects changes.
     removed: bool,
     /// Local changes that are waiting for the disk and are not visible yet.
@@ -118,7 +118,7 @@ impl<S: Product> Replica<S> {
             store: Store::unfilled(limits),
             own: None,
             continued_seq: 0,
-            open: None,
+            writable_row: None,
             removed: false,
             staged: None,
         }
@@ -146,7 +146,7 @@ impl<S: Product> Replica<S> {
         rows.make_immune(own);
 
         self.own = Some(own);
-        self.open = Some(own);
+        self.writable_row = Some(own);
         Ok(())
     }
 
@@ -168,7 +168,7 @@ impl<S: Product> Replica<S> {
         rows.has_private_row = false;
 
         self.own = Some(own);
-        self.open = Some(own);
+        self.writable_row = Some(own);
         self.continued_seq = 0;
         Ok(own)
     }
@@ -248,7 +248,7 @@ impl<S: Product> Replica<S> {
     // Inlined so that a constant tag compiles to a direct call of one data type.
     #[inline(always)]
     pub fn update(&mut self, entry: &Entry<'_>) -> Result<Option<Dot>, WriteError> {
-        let Some(row) = self.open else {
+        let Some(row) = self.writable_row else {
             return Err(self.closed_reason());
         };
         if self.is_staging() {
@@ -272,7 +272,7 @@ impl<S: Product> Replica<S> {
     #[cfg(feature = "alloc")]
     #[inline]
     pub(crate) fn put(&mut self, edit: &mut Edit<'_>) -> Result<Option<Dot>, WriteError> {
-        let row = self.open.ok_or_else(|| self.closed_reason())?;
+        let row = self.writable_row.ok_or_else(|| self.closed_reason())?;
         self.store.map.refresh(&edit.id, &mut edit.cursor);
         if self.is_staging() {
             return Ok(self.put_staged(row, edit)?);
@@ -290,14 +290,19 @@ impl<S: Product> Replica<S> {
 
     /// Records whether some peer has no capacity for this node's row. If so, local changes are rejected, because they
     /// could not be replicated.
+    pub(crate) fn set_over_bound(&mut self, is_over_bound: bool) {
+        let accepts_changes = !is_over_bound && !self.removed;
+        self.writable_row = if accepts_changes { self.own } else { None };
+    }
+
+    /// Rejects local changes if `over` is true, because some peer has no capacity for this node's row.
     pub fn over_bound(&mut self, over: bool) {
-        let accepts_changes = !over && !self.removed;
-        self.open = if accepts_changes { self.own } else { None };
+        self.set_over_bound(over);
     }
 
     #[inline(always)]
     fn reopen_unless_removed(&mut self) {
-        self.over_bound(false);
+        self.set_over_bound(false);
     }
 
     /// See [`Replica::retire`].
@@ -306,10 +311,15 @@ impl<S: Product> Replica<S> {
         self.removed
     }
 
+    /// Records whether this node is leaving or was removed. If so, local changes are rejected.
+    pub(crate) fn set_removed(&mut self, is_removed: bool) {
+        self.removed = is_removed;
+        self.reopen_unless_removed();
+    }
+
     /// Rejects local changes because this node is leaving or was removed. Passing `false` accepts them again.
     pub fn retire(&mut self, removed: bool) {
-        self.removed = removed;
-        self.reopen_unless_removed();
+        self.set_removed(removed);
     }
 
     #[cold]
@@ -339,8 +349,8 @@ impl<S: Product> Replica<S> {
         if self.causality.rows.is_immune(dot.row) && !self.may_be_missing_own_entry(row, dot, entry) {
             // For each change that this node made, it stores either that change or one that superseded it. Any other
             // entry in its row was forged.
-            let is_own = dot.seq <= row.frontier && self.store.covers(&self.causality, dot, entry);
-            return if is_own { Outcome::Known } else { Outcome::Impostor };
+            let is_genuine = dot.seq <= row.frontier && self.store.covers(&self.causality, dot, entry);
+            return if is_genuine { Outcome::Known } else { Outcome::Impostor };
         }
 
         if let Err(refused) = self.check_staging_capacity(dot, entry) {

@@ -11,7 +11,7 @@
 //! flag `full`. Version 0.1.6 and earlier ignore the flag, and respond immediately.
 
 use super::ranges::{RangeWriter, visit_ranges};
-use super::{Context, Engine, KeyspaceState};
+use super::{Context, Engine, KeyspaceState, SkipKind};
 use crate::causality::{Dot, Range};
 use crate::gossip::DotRange;
 use crate::header::ProbeKind;
@@ -169,8 +169,7 @@ impl<S: Product> Engine<S> {
             let range = Range::of(dot);
             let outcome = self.replica.skip(dot.row, range.after, range.last, range.last);
             if outcome.is_news() {
-                // The dot is recorded like a hole of the sender.
-                self.record_keyspace_skip(&before, range, true, now);
+                self.record_keyspace_skip(&before, range, SkipKind::Hole, now);
                 self.resync_after_missed_deletion(from, dot, now);
                 self.mark_unsaved(DotRange::dot(dot, None), now);
                 self.gossip.handle_state_change(now);

@@ -32,6 +32,16 @@ impl<S: Storage> Skips<S> {
     }
 }
 
+/// What the sender of a skip knows about its dots.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::engine) enum SkipKind {
+    /// Their entries were superseded or deleted.
+    #[default]
+    Dead,
+    /// They are holes of the sender.
+    Hole,
+}
+
 impl<S: Product> Context<'_, S> {
     pub(super) fn has_unlisted_holes(&self) -> bool {
         self.replica.store.map.keyspace_holes().is_some_and(Holes::has_unlisted)
@@ -58,6 +68,21 @@ impl<S: Product> Context<'_, S> {
 
         holes.close(range);
         Some(range.last)
+    }
+
+    /// Records dots that were not marked before a skip.
+    fn record_skipped(&mut self, range: Range, kind: SkipKind) {
+        let Some(holes) = self.replica.store.map.keyspace_holes_mut() else { return };
+
+        // An ordinary skip waits for the end of its message, which usually brings the successors. If the list is full,
+        // the skip becomes a hole, because its dots would otherwise count as dead without that check.
+        if kind == SkipKind::Dead {
+            let is_waiting = self.state.skips.ranges.push(range).is_ok();
+            if is_waiting {
+                return;
+            }
+        }
+        holes.open(range, None);
     }
 
     fn first_dead_hole(&self) -> Option<Range> {
@@ -91,29 +116,23 @@ impl<S: Product> Context<'_, S> {
 }
 
 impl<S: Product> Engine<S> {
-    /// Records the dots that a skip has just marked. `before` is their row before the skip, and `is_hole` tells whether
-    /// they are holes of the sender.
-    pub(in crate::engine) fn record_keyspace_skip(&mut self, before: &Row, skip: Range, is_hole: bool, now: Instant) {
+    /// Records the dots that a skip has just marked. `before` is their row before the skip.
+    pub(in crate::engine) fn record_keyspace_skip(&mut self, before: &Row, skip: Range, kind: SkipKind, now: Instant) {
         let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.uses_keyspace_level_2()) else { return };
         let last = skip.last.min(cx.replica.causality.rows.get(skip.row).highest());
         let mut after = skip.after.max(before.frontier);
 
-        // Dots beyond the frontier that were marked earlier are not part of the skip.
+        // Dots beyond the frontier that were marked earlier are not part of the skip: a hole there could bring back a
+        // deleted entry. The loop visits the gaps between them, and `last + 1` stands for the end of the last gap.
         for marked in before.beyond().filter(|seq| *seq > skip.after && *seq <= last).chain([last + 1]) {
-            let new = Range { after, last: marked - 1, ..skip };
-            if new.after < new.last
-                && let Some(holes) = cx.replica.store.map.keyspace_holes_mut()
-            {
-                // An ordinary skip waits for the end of its message, if the list has space.
-                let is_waiting = if is_hole { false } else { cx.state.skips.ranges.push(new).is_ok() };
-                if !is_waiting {
-                    holes.open(new, None);
-                }
+            let gap = Range { after, last: marked - 1, ..skip };
+            if gap.after < gap.last {
+                cx.record_skipped(gap, kind);
             }
             after = marked;
         }
 
-        if is_hole {
+        if kind == SkipKind::Hole {
             // The hole may be the successor of an earlier skip.
             cx.distrust_skips();
             cx.state.received_holes += 1;
@@ -127,21 +146,30 @@ impl<S: Product> Engine<S> {
 
     /// See [`Member::repair_from`](crate::Member::repair_from).
     pub(crate) fn repair_from(&mut self, member: NodeIndex, starts: bool, now: Instant) -> bool {
+        // Level 0 has no holes and no passes, so there is nothing to do.
         let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.uses_keyspace()) else { return true };
         let has_holes = cx.replica.store.map.keyspace_holes().is_some();
         let needs_resync = cx.needs_resync();
+        // A node that is not a peer cannot be asked, so nothing shows that this node has its changes.
         let Some(peer) = cx.state.peers.get_mut(member) else { return false };
 
+        // An earlier repair may predate the changes that the caller needs.
         if starts {
             peer.repair = None;
         }
+
+        // Waiting: the pass brings the member's deletions, and the inquiry its writes.
         if let Some(Repair { task, inquiry }) = peer.repair {
             return peer.resync.completed >= task && (!has_holes || peer.answered_inquiry >= inquiry);
         }
+
+        // Done without a repair: this node has dropped no write, and missed no deletion.
         if !has_holes && !needs_resync {
             return true;
         }
 
+        // Starting: a running pass or inquiry may be past the entries in question, so only the next ones count. That
+        // inquiry has to list all holes, because the member may have received their entries since it was last asked.
         cx.state.resync.add_task(&mut peer.resync, now);
         peer.repair = Some(Repair { task: peer.resync.due, inquiry: cx.state.inquiry.next_number() });
         cx.state.inquiry.relist_at = now;

@@ -52,6 +52,7 @@ use crate::replicated::{Product, Replica};
 use crate::storage::{Limits, Storage};
 use crate::time::{Instant, Now};
 use check_in::CheckIn;
+pub(super) use holes::SkipKind;
 use holes::Skips;
 use inquiry::Inquiry;
 use peers::{Peer, Peers};

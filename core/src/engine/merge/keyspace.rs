@@ -2,6 +2,7 @@
 
 use crate::causality::{Dot, Entry, Range, Row};
 use crate::engine::Engine;
+use crate::engine::keyspace::SkipKind;
 use crate::engine::receive::Reading;
 use crate::engine::send::MESSAGE_ENTRIES_MAX;
 use crate::gossip::DotRange;
@@ -15,7 +16,7 @@ pub(super) struct SkipNotes {
     /// The sender's horizon for the chunk's row.
     horizon: u64,
     /// Whether the skipped dots are holes of the sender.
-    is_hole: bool,
+    kind: SkipKind,
 }
 
 impl SkipNotes {
@@ -23,7 +24,7 @@ impl SkipNotes {
     #[inline(always)]
     pub(super) fn take_for_skip(&mut self) -> Self {
         let notes = *self;
-        self.is_hole = false;
+        self.kind = SkipKind::Dead;
         notes
     }
 }
@@ -58,7 +59,7 @@ impl<'m, L: Lists<'m>> Reading<'_, 'm, L> {
         match note {
             Note::Remaining(ms) => self.remaining_ms = Some(ms),
             Note::Horizon(last) => skip_notes.horizon = last,
-            Note::Hole => skip_notes.is_hole = true,
+            Note::Hole => skip_notes.kind = SkipKind::Hole,
         }
     }
 }
@@ -107,7 +108,7 @@ impl<S: Product> Engine<S> {
         notes: SkipNotes,
     ) {
         reading.has_new_skip = true;
-        self.record_keyspace_skip(row_before, skip, notes.is_hole, reading.now.at);
+        self.record_keyspace_skip(row_before, skip, notes.kind, reading.now.at);
 
         let starts_below_horizon = skip.after.max(row_before.frontier) < notes.horizon;
         if starts_below_horizon {

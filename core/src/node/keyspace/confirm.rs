@@ -48,7 +48,9 @@ impl<S: Application> Member<S> {
     }
 
     /// Fetches the writes and deletions of a member that this node is missing although its version vector covers them.
-    /// Returns whether that is done for the vector that it had at the last call with `starts`.
+    ///
+    /// Pass `starts: true` in the first call, and then `false` until a call returns `true`. This node then has what
+    /// its vector covered at the first call. The result is `false` for as long as `member` is not a peer.
     pub fn repair_from(&mut self, now: Now, member: NodeIndex, starts: bool) -> bool {
         self.engine.repair_from(member, starts, now.at)
     }

@@ -48,7 +48,10 @@ impl<S: Application> Member<S> {
 
         let (result, done) = self.engine.transact(now, body);
         let receipt = match done {
-            Ok(done) => Ok(self.issue_receipt(Executed { stamp_us: done.stamp_us, counter: 0 }, done.awaits_disk)),
+            Ok(done) => {
+                let executed = Executed { stamp_us: done.stamp_us, counter: 0 };
+                Ok(if done.awaits_disk { self.issue_receipt(executed) } else { self.issue_committed_receipt(executed) })
+            }
             Err(refused) => Err(self.count_error(OperationError::refused_by_keyspace(refused, &self.engine))),
         };
         (result, receipt)

@@ -12,6 +12,8 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::ops::Range;
 
+use crate::causality::packed::{Unpacker, varint};
+
 /// A leaf is split when it exceeds both of these.
 const LEAF_BYTES: usize = 768;
 const LEAF_NAMES_MIN: usize = 8;
@@ -274,9 +276,11 @@ struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     fn at(leaf: &'a [u8], start: usize) -> Option<Self> {
-        let mut at = start;
-        let shared = read_varint(leaf, &mut at)?;
-        let len = read_varint(leaf, &mut at)?;
+        let mut lengths = Unpacker::new(leaf.get(start..)?);
+        let shared = lengths.varint()? as usize;
+        let len = lengths.varint()? as usize;
+
+        let at = leaf.len() - lengths.left();
         Some(Self { start, end: at + len, shared, rest: leaf.get(at..at + len)? })
     }
 
@@ -291,29 +295,13 @@ impl<'a> Entry<'a> {
     }
 }
 
-fn read_varint(bytes: &[u8], at: &mut usize) -> Option<usize> {
-    let mut number = 0;
-    for shift in (0..usize::BITS).step_by(7) {
-        let byte = *bytes.get(*at)?;
-        number |= usize::from(byte & 0x7f) << shift;
-        *at += 1;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
-}
-
 /// An entry whose rest is the concatenation of `pieces`.
 fn encode(shared: usize, pieces: &[&[u8]]) -> Vec<u8> {
     let len = pieces.iter().map(|piece| piece.len()).sum();
     let mut entry = Vec::with_capacity(len + 8);
-    for mut number in [shared, len] {
-        while number >= 0x80 {
-            entry.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        entry.push(number as u8);
+    for number in [shared, len] {
+        let (bytes, count) = varint(number as u64);
+        entry.extend(bytes.iter().take(count));
     }
 
     for piece in pieces {

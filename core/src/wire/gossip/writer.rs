@@ -15,6 +15,10 @@ use crate::id::Value;
 use crate::output::Sink;
 use crate::storage::{LARGE_ENTRY_BYTES, Limits};
 
+/// The values of the argument `is_first` of [`Form`].
+const FIRST_ITEM: bool = true;
+const LATER_ITEM: bool = false;
+
 /// A message's size limit and the space reserved for mandatory parts, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct SizeLimit<F> {
@@ -92,7 +96,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         self.out.str(", \"");
         self.out.str(name);
         self.out.str("\": {");
-        List::begun(self.out, Part::Digest, end, &self.size_limit.sizes, false)
+        self.list(Part::Digest, end)
     }
 
     /// Writes the header up to the lists, with the name of the sender's relay.
@@ -108,7 +112,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         let min = digest_row + F::FRAMING.incarnations + 1;
         let spare = self.late_spare().saturating_sub(digest_row);
         let end = self.out.written() + (spare / 2).max(min).min(spare + entry);
-        List::begun(self.out, Part::Incarnations, end, &self.size_limit.sizes, self.ranked)
+        self.list(Part::Incarnations, end)
     }
 
     /// Starts the digest. It gets half of the free space, and always enough for one row.
@@ -116,7 +120,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         let budget = (self.late_spare() / 2).max(self.size_limit.sizes.digest_row);
         F::begin(self.out);
         let end = self.out.written() + budget;
-        List::begun(self.out, Part::Digest, end, &self.size_limit.sizes, self.ranked)
+        self.list(Part::Digest, end)
     }
 
     /// Marks the digest as sent to a random peer, if the marker fits.
@@ -149,6 +153,12 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         debug_assert!(self.out.written() <= self.size_limit.limit, "a message must not exceed the size limit");
     }
 
+    /// An empty list whose items must end before offset `end`.
+    fn list(&mut self, part: Part, end: usize) -> List<'_, 'w, W, F> {
+        let longest = self.size_limit.sizes.digest_row;
+        List { out: self.out, part, end, longest, ranked: self.ranked, is_empty: true, form: PhantomData }
+    }
+
     /// The bytes available for optional parts.
     fn spare(&self) -> usize {
         self.size_limit.limit.saturating_sub(self.out.written() + self.size_limit.sizes.must)
@@ -176,16 +186,12 @@ pub struct List<'l, 'w, W: Sink, F: Form> {
 
 opaque_debug!(impl[W: Sink, F: Form] List<'_, '_, W, F>, "List");
 
-impl<'l, 'w, W: Sink, F: Form> List<'l, 'w, W, F> {
-    fn begun(out: &'l mut Out<'w, W>, part: Part, end: usize, sizes: &Sizes, ranked: bool) -> Self {
-        Self { out, part, end, longest: sizes.digest_row, ranked, is_empty: true, form: PhantomData }
-    }
-
+impl<W: Sink, F: Form> List<'_, '_, W, F> {
     /// Writes a row with its number. Returns false if it does not fit.
     #[inline(never)]
     pub fn row(&mut self, name: Name<'_>, number: u64) -> bool {
         // Measure the row only if a maximum-size row would not fit.
-        let piece = || length(|out: &mut Out<'_, Count>| F::row(out, name, number, false));
+        let piece = || length(|out: &mut Out<'_, Count>| F::row(out, name, number, LATER_ITEM));
         if self.out.written() + self.longest > self.end && self.out.written() + piece() > self.end {
             return false;
         }
@@ -196,7 +202,7 @@ impl<'l, 'w, W: Sink, F: Form> List<'l, 'w, W, F> {
 
     /// Writes a node with its incarnation. Returns false if it does not fit.
     pub fn incarnation(&mut self, node: &str, incarnation: u64) -> bool {
-        let piece = length(|out: &mut Out<'_, Count>| F::incarnation(out, node, incarnation, true));
+        let piece = length(|out: &mut Out<'_, Count>| F::incarnation(out, node, incarnation, FIRST_ITEM));
         if self.out.written() + piece + F::FRAMING.incarnation > self.end {
             return false;
         }
@@ -338,14 +344,20 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     #[inline(never)]
     fn head_len(&self) -> usize {
         let (name, from) = self.chunk;
-        F::FRAMING.chunk + length(|out: &mut Out<'_, Count>| F::chunk(out, name, from, false))
+        F::FRAMING.chunk + length(|out: &mut Out<'_, Count>| F::chunk(out, name, from, LATER_ITEM))
     }
 
     #[inline]
     fn open(&mut self) {
-        if !core::mem::replace(&mut self.open, true) {
-            let (name, from) = self.chunk;
-            F::chunk(self.out, name, from, !core::mem::replace(self.has_data, true));
+        if self.open {
+            return;
         }
+
+        let is_first = !*self.has_data;
+        self.open = true;
+        *self.has_data = true;
+
+        let (name, from) = self.chunk;
+        F::chunk(self.out, name, from, is_first);
     }
 }

@@ -11,10 +11,12 @@ use crate::causality::{Causality, Dot};
 use crate::id::{Value, fast_hash_bytes, hash_bytes, mix2};
 use crate::replicated::entry_id::EntryId;
 use crate::replicated::keyspace::typed_entry::{Class, Kind, is_member};
+use crate::replicated::map::budget::LOCAL_WRITE;
 use crate::replicated::map::content::Content as _;
 use crate::replicated::map::cursor::EntryCursor;
 use crate::replicated::map::fingerprint::term_of;
 use crate::replicated::map::keyspace::stage::NO_DEADLINE;
+use crate::replicated::map::needs::CREDIT_OLD_VALUE;
 use crate::replicated::map::put::Edit;
 use crate::replicated::map::slot::Stored;
 use crate::replicated::map::usage::{Measure, PackedTotals, Usage};
@@ -125,9 +127,9 @@ impl<S: Storage> LwwMap<S> {
         let contribution = self.contribution(causality, id.typed_key().len(), hash, &new);
         if old.is_none_or(|old| old.contribution.usage.bytes < contribution.usage.bytes) {
             let mut needs = Needs::default();
-            self.count_keyspace_part(&mut needs, id, cursor, self.size_of(edit.value), true);
+            self.count_keyspace_part(&mut needs, id, cursor, self.size_of(edit.value), CREDIT_OLD_VALUE);
             if !is_admitted {
-                self.admit_needs(&needs, Usage::NONE, true).map_err(Refused::Full)?;
+                self.admit_needs(&needs, Usage::NONE, LOCAL_WRITE).map_err(Refused::Full)?;
             }
             self.check_capacity(&needs).map_err(Refused::Full)?;
         }
