@@ -117,6 +117,9 @@ impl<S: Product> Context<'_, S> {
 
     /// Abandons the current round. Called when the members or their reachability change, and when the uptime is set
     /// back.
+    ///
+    /// A member that joins, restarts or returns can bring older writes and renewals, and is sent entries again. A round
+    /// or a verdict that has not waited for that member would free what those changes need.
     pub(super) fn restart_check_in(&mut self) {
         let check_in = &mut self.state.check_in;
         check_in.round = None;
@@ -159,6 +162,8 @@ impl<S: Product> Context<'_, S> {
     pub(super) fn advance_check_in(&mut self) {
         self.state.check_in.poll_at = NEVER;
         self.send_deferred();
+
+        // The end of another round would start another inquiry, and discard the list of the running one.
         if self.state.inquiry.is_running() {
             return;
         }
@@ -187,6 +192,9 @@ impl<S: Product> Context<'_, S> {
             return;
         }
 
+        // A confirmation only says which changes the member has. Until they have arrived, a purged tombstone could let
+        // an older write revive its key, and a freed value could have a renewal in flight, which is void without the
+        // value. The same holds for a renewal that waits for this node's own disk.
         let is_durable = round.staged_index <= self.replica.commit_index();
         if is_durable && self.state.check_in.target.is_reached(&self.replica.causality.rows) {
             let by_all = check_ins().all(|check_in| check_in.has_confirmed);
@@ -194,7 +202,8 @@ impl<S: Product> Context<'_, S> {
             return;
         }
 
-        // The only member that stored the missing dots may have died since.
+        // The only member that stored the missing dots may have died since. Without a timeout, this round would wait
+        // for them forever, and nothing would be freed.
         let until = *round.catch_up_until.get_or_insert(self.now.plus_ms(3 * self.period_ms()));
         self.state.check_in.round = (self.now < until).then_some(round);
         self.state.check_in.poll_at = self.now.plus_ms(POLL_MS);
@@ -234,6 +243,8 @@ impl<S: Product> Context<'_, S> {
             state.unanswered = state.unanswered.saturating_add(1);
             if state.unanswered > UNREACHABLE_AFTER && !state.is_unreachable() {
                 state.unreachable_since = Some(self.now);
+
+                // This member may store later dots than those that were recorded for the earlier outages.
                 check_in.is_shared_current = false;
             }
             self.state.outbox.push(peer.node, ProbeKind::CheckIn, check_in.id);
@@ -256,7 +267,8 @@ impl<S: Product> Context<'_, S> {
         self.state.check_in.ended = Some(RoundEnd { at: self.now, is_blocked });
         self.state.stats.check_ins += 1;
 
-        // An inquiry keeps the result until it ends.
+        // An inquiry keeps the result until it ends. An entry may be hidden only because the rest of its key is in a
+        // hole, and freeing it now would delete it from a key that is alive.
         let has_inquiry = self.start_inquiry(Some(confirmed));
         self.state.check_in.confirmed = if has_inquiry { None } else { Some(confirmed) };
     }
@@ -310,6 +322,8 @@ impl<S: Product> Context<'_, S> {
 
     /// Handles a member's request. `is_covered` tells whether this node has applied all dots of its snapshot.
     pub(super) fn handle_check_in(&mut self, from: NodeIndex, id: u32, is_covered: bool) {
+        // An early confirmation would let the sender purge a tombstone that this node has not received. This node could
+        // then accept an older write of the key. `Behind` only keeps this node from counting as unreachable.
         if !is_covered {
             self.state.outbox.push(from, ProbeKind::Behind, id);
         } else if let Some(peer) = self.state.peers.get_mut(from) {
@@ -324,6 +338,9 @@ impl<S: Product> Context<'_, S> {
     }
 
     /// Sends the confirmations that no longer wait for the disk.
+    ///
+    /// The vector in a confirmation omits staged changes. If it were sent earlier, the requester would not wait for
+    /// them, and could free the value of a staged renewal, or the tombstone that has to supersede a staged write.
     fn send_deferred(&mut self) {
         let commit_index = self.replica.commit_index();
         for peer in self.state.peers.all_mut() {
@@ -340,6 +357,7 @@ impl<S: Product> Context<'_, S> {
 
     /// Handles a member's confirmation, whose digest is its version vector.
     pub(super) fn handle_confirm<'m>(&mut self, from: NodeIndex, id: u32, lists: &impl Lists<'m>) {
+        // A late confirmation is for an earlier snapshot, so its sender may be missing what this round frees.
         let check_in = &mut self.state.check_in;
         if check_in.round.is_none() || id != check_in.id {
             return;
@@ -357,6 +375,9 @@ impl<S: Product> Context<'_, S> {
 
         if self.replica.store.map.uses_keyspace_level_2() {
             let outages_continue = self.record_outages(from, lists);
+
+            // The sender may have passed later dots on to a member that this node cannot reach, and that member may
+            // renew them. All dots count as shared until they are recorded again.
             if !outages_continue {
                 self.state.check_in.is_shared_current = false;
             }

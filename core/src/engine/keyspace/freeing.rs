@@ -163,6 +163,8 @@ impl<S: Product> Context<'_, S> {
                 events.keep_key(dot, key);
             }
         }
+
+        // A purge record alone causes no batch. Without one, a restart would show the value again.
         if is_visible && let Some(journal) = &mut self.journal {
             journal.touched(dot.row, u64::MAX, self.now);
         }
@@ -184,8 +186,11 @@ impl<S: Product> Context<'_, S> {
     /// Frees the oldest tombstone if `confirmed` or the agreement of all members includes it.
     fn purge_tombstone(&mut self, confirmed: Confirmed) -> bool {
         let map = &self.replica.store.map;
+
+        // A tombstone of a later era is not in the snapshot, so the members may not have it.
         let Some((at, _)) = map.oldest_tombstone().filter(|(_, since)| *since <= confirmed.era) else { return false };
 
+        // An unreachable member may have an older write of the key, which only the tombstone can supersede.
         let dot = map.dot(at);
         let is_confirmed = confirmed.by_all && !dot.is_some_and(|dot| self.needs_next_check_in(dot));
         if !is_confirmed && !dot.is_some_and(|dot| self.is_tombstone_agreed(dot)) {
@@ -203,6 +208,9 @@ impl<S: Product> Context<'_, S> {
     /// instead: it is kept until all members confirm, or until it is evicted. Returns whether it did either.
     fn purge_hidden(&mut self, confirmed: Confirmed) -> bool {
         let map = &self.replica.store.map;
+
+        // An entry that was hidden after the start of the round may have been renewed by a member that had already
+        // confirmed.
         let first_confirmed = |stage| map.first_queued(stage).filter(|(_, since_us)| *since_us < confirmed.before_us);
         let set_aside = if confirmed.by_all {
             map.first_queued(Stage::Parked).or_else(|| first_confirmed(Stage::Unreplicated))
@@ -213,6 +221,8 @@ impl<S: Product> Context<'_, S> {
         let Some((at, _)) = next else { return false };
 
         let first = self.first_of_generation(at);
+
+        // An unreachable member may have renewed the entry, and a freed entry counts as deleted everywhere.
         let must_park = !confirmed.by_all && map.dot(self.spent_part(first)).is_some_and(|dot| self.is_shared(dot));
         if must_park {
             self.replica.store.map.park(at, Stage::Parked);
@@ -242,7 +252,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     /// What may be purged without a check-in: everything on a node without peers, and tombstones once all members
-    /// agree.
+    /// agree. Both wait for the disk, because a staged change may renew a hidden value, or be older than a tombstone.
     fn purgeable_without_check_in(&self) -> Option<Confirmed> {
         let map = &self.replica.store.map;
         if self.gossip.has_peers() {
@@ -388,6 +398,7 @@ impl<S: Product> Engine<S> {
     /// See [`Member::compact_slots`](crate::Member::compact_slots).
     #[cfg(feature = "alloc")]
     pub(crate) fn compact_slots(&mut self, count: usize) -> bool {
+        // The migration finds the deadlines of level 0 by slot, and would miss a value that has moved.
         let map = &mut self.replica.store.map;
         if !map.uses_keyspace_level_2() || self.level0.is_migrating() {
             return false;
@@ -461,7 +472,8 @@ impl<S: Product> Engine<S> {
             Err(refused) => refused,
         };
 
-        // If the store is full and the entry is already dead, treat it as stored and immediately evicted.
+        // If the store is full and the entry is already dead, treat it as stored and immediately evicted. That is wrong
+        // if the key is stored: the older value would stay, although the dot that replaces it counts as applied.
         let Some((key, value, stamp_us)) = LwwMap::<S>::parts_of(entry) else { return Outcome::Refused(refused) };
         let is_full = matches!(refused, Refused::Full(_));
         let is_dead = remaining_ms == Some(0) || value.is_none();
@@ -475,6 +487,8 @@ impl<S: Product> Engine<S> {
             return Outcome::Refused(refused);
         }
 
+        // As for any freed entry: the horizon makes peers that are sent the skip resynchronize, and the floor lets them
+        // free the older value.
         self.replica.store.map.raise_horizon(dot);
         self.replica.restore_watermark(GcWatermark { stamp_us });
         self.replica.cover(dot)
@@ -497,6 +511,9 @@ impl<S: Product> Engine<S> {
             if !is_logged {
                 return false;
             }
+
+            // This record is the only trace of the deletion in the log. Until it is durable, a crash reopens the holes,
+            // and a member can return the deleted key.
             journal.expedite(now);
         }
 

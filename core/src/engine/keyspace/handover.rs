@@ -85,6 +85,7 @@ impl<S: Product> Context<'_, S> {
         self.state.peers.get(peer).and_then(|peer| peer.sent_handover).is_some_and(|request| request.id == id)
     }
 
+    /// Lists the dead dots that no version vector shows. The peer would otherwise accept their entries as new.
     pub(super) fn write_dead_beyond_gaps<W: Sink, F: Form>(&self, ranges: &mut RangeWriter<'_, '_, '_, S, W, F>) {
         let causality = &self.replica.causality;
         let store = &self.replica.store;
@@ -146,6 +147,9 @@ impl<S: Product> Engine<S> {
         if let Some(peer) = cx.state.peers.get_mut(from) {
             peer.received_handover = Some(ReceivedRequest { id, ticket });
         }
+
+        // The sender exits on this response. If the repair were not durable, a crash of this node would restore the
+        // deleted values, and no member would know of their deletion. Until then, the sender repeats its request.
         let is_durable = ticket.is_some_and(|ticket| cx.journal.is_none_or(|journal| journal.has_saved(ticket)));
         if is_durable {
             cx.state.outbox.push(from, ProbeKind::Dead, id);
@@ -170,6 +174,8 @@ impl<S: Product> Engine<S> {
             let outcome = self.replica.skip(dot.row, range.after, range.last, range.last);
             if outcome.is_news() {
                 self.record_keyspace_skip(&before, range, SkipKind::Hole, now);
+
+                // The dot may be a deletion whose tombstone is gone, and this node may still store the deleted value.
                 self.resync_after_missed_deletion(from, dot, now);
                 self.mark_unsaved(DotRange::dot(dot, None), now);
                 self.gossip.handle_state_change(now);

@@ -63,6 +63,8 @@ impl<S: Product> Context<'_, S> {
             if !is_logged {
                 return None;
             }
+
+            // A purge record alone causes no batch, and a restart would reopen the holes.
             journal.touched(range.row, u64::MAX, self.now);
         }
 
@@ -133,7 +135,8 @@ impl<S: Product> Engine<S> {
         }
 
         if kind == SkipKind::Hole {
-            // The hole may be the successor of an earlier skip.
+            // The hole may be the successor of an earlier skip. Catching up would then close that skip's holes although
+            // this node stores neither version of the key.
             cx.distrust_skips();
             cx.state.received_holes += 1;
         }
@@ -150,6 +153,7 @@ impl<S: Product> Engine<S> {
         let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.uses_keyspace()) else { return true };
         let has_holes = cx.replica.store.map.keyspace_holes().is_some();
         let needs_resync = cx.needs_resync();
+
         // A node that is not a peer cannot be asked, so nothing shows that this node has its changes.
         let Some(peer) = cx.state.peers.get_mut(member) else { return false };
 
@@ -198,6 +202,9 @@ impl<S: Product> Engine<S> {
     }
 
     /// Opens holes for the skips of a message that [`Engine::trust_keyspace_skips`] has not accepted.
+    ///
+    /// The sender may be lost before it has sent the successors. If the skipped dots counted as dead, a resync pass
+    /// with this node could then remove the last copies of those keys.
     #[inline]
     pub(in crate::engine) fn end_keyspace_skips(&mut self, from: NodeIndex, now: Instant) {
         let Some(cx) = self.context(now).filter(|cx| !cx.state.skips.ranges.is_empty()) else { return };
@@ -207,6 +214,7 @@ impl<S: Product> Engine<S> {
             }
             match cx.state.peers.get_mut(from) {
                 Some(sender) => sender.has_skipped = true,
+                // Nothing would record that this node has yet to catch up with the sender.
                 None => holes.distrust_skipped(),
             }
         }

@@ -194,6 +194,8 @@ impl<S: Storage> Inquiry<S> {
 impl<S: Product> Context<'_, S> {
     /// Starts an inquiry with the members that have confirmed. Returns false if there are no holes to list.
     pub(super) fn start_inquiry(&mut self, verdict: Option<Confirmed>) -> bool {
+        // Holes that were listed before are waiting for an unreachable member, so they can close once all have
+        // confirmed.
         let lists_all = verdict.is_some_and(|verdict| verdict.by_all) || self.state.inquiry.relist_at <= self.now;
         if lists_all {
             self.relist_holes();
@@ -227,6 +229,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     fn start_lap(&mut self) {
+        // The listing includes the skipped holes, so later ones need not wait for the peers that have skipped these.
         self.distrust_skips();
         if let Some(holes) = self.replica.store.map.keyspace_holes_mut() {
             self.state.inquiry.listed = holes.list();
@@ -270,12 +273,18 @@ impl<S: Product> Context<'_, S> {
                     peer.is_asked = false;
                     peer.abandoned_request = Some(id);
                 }
+
+                // The silent member may store the entries. With a verdict, their holes would close as if nobody did.
                 return Some(Run { verdict: None, phase: Phase::Idle, ..run });
             }
             Phase::Asking { id, attempts } => self.ask_about_holes(run.member, id, attempts),
+            // A dead dot may only have been overwritten. If its hole closed before the successor has arrived, this node
+            // would report the key as deleted, and a peer could free the last copy.
             Phase::CatchingUp { .. } if inquiry.target.is_reached(&self.replica.causality.rows) => {
                 Phase::Closing { next: 0 }
             }
+
+            // The member may have died. Its dead ranges are treated like holes that it does not know.
             Phase::CatchingUp { until } if until <= self.now => Phase::Idle,
             Phase::CatchingUp { .. } => {
                 inquiry.wake_at = self.now.plus_ms(POLL_MS);
@@ -330,6 +339,9 @@ impl<S: Product> Context<'_, S> {
     fn settle_page(&mut self, run: Run, mut next: usize) -> Option<Run> {
         for _ in 0..BATCH_SIZE {
             let Some(range) = self.state.inquiry.page.get(next).copied() else { return self.turn_page(run) };
+
+            // A closed hole counts as a deletion. So a hole stays open if an unreachable member may store its entry, or
+            // if it has opened since the listing, and no member was asked about it.
             let has_unreachable = run.verdict.is_some_and(|verdict| !verdict.by_all);
             let last_shared = if has_unreachable { self.state.check_in.last_shared(range.row) } else { 0 };
             let closable = Range { after: range.after.max(last_shared), ..range };
@@ -379,6 +391,8 @@ impl<S: Product> Context<'_, S> {
         self.state.inquiry.listed.take();
         self.state.inquiry.completed += 1;
 
+        // `answered_inquiry` ends a repair. If a hole was not listed, or its entry was refused or evicted again, a peer
+        // could depart with the only copy, or a new primary could start without it.
         let has_displaced = run.has_restored && self.has_unlisted_holes();
         if run.is_exhaustive && !has_displaced {
             for peer in self.state.peers.all_mut().iter_mut().filter(|peer| peer.is_asked) {
@@ -425,6 +439,7 @@ impl<S: Product, W: Sink, F: Form> FateWriter<'_, '_, '_, '_, S, W, F> {
         match self.last.filter(|previous| previous.row == row && previous.seq <= after) {
             Some(previous) if previous.seq == after => {}
             Some(previous) => {
+                // The dots between two ranges may be alive, and a plain skip would report them as dead.
                 let gap_fits = self.data.annotated(UNKNOWN, after - previous.seq, None);
                 if !gap_fits {
                     return false;
@@ -514,6 +529,9 @@ impl<S: Product> Engine<S> {
         if state.peers.get(from).is_some_and(|peer| peer.abandoned_request == Some(id)) {
             inquiry.late_responses = BACKOFFS_MAX.min(inquiry.late_responses + 1);
         }
+
+        // An earlier request has listed other holes. Its response could move the cursor past holes that the member was
+        // not asked about, and those would close.
         let Some(mut run) = inquiry.asking(id).filter(|run| run.member == from) else { return };
         let Some(chunks) = lists.data() else { return };
 
@@ -532,6 +550,7 @@ impl<S: Product> Engine<S> {
             inquiry.wake_at = now;
             inquiry.target.clear();
             if !inquiry.dead.is_empty() {
+                // The successors may be in a row that is unknown here. The dead ranges then close no hole.
                 let knows_all_rows = inquiry.target.extend(&self.replica.causality, lists);
                 if knows_all_rows {
                     run.phase = Phase::CatchingUp { until: now.plus_ms(CATCH_UP_TIMEOUT_MS) };
@@ -588,7 +607,8 @@ impl<S: Product> Engine<S> {
 
     /// Stores a returned entry under its old dot. Returns false if its hole remains.
     fn fill_hole(&mut self, dot: Dot, entry: &Entry<'_>, remaining_ms: Option<u64>, now: Instant) -> bool {
-        // A hole can span dots that are not marked, after a crash or an overflow. Gossip delivers those.
+        // A hole can span dots that are not marked, after a crash or an overflow. Gossip delivers those. If the
+        // hole has closed since the request, the key may have been deleted, and storing the entry would undo that.
         let is_seen = self.replica.causality.rows.get(dot.row).contains(dot.seq);
         if !is_seen || self.replica.store.map.keyspace_holes_within(Range::of(dot)).next().is_none() {
             return true;

@@ -214,6 +214,7 @@ impl<S: Product> Context<'_, S> {
 
     /// Computes when the next timer is due. O(1).
     fn schedule(&mut self) {
+        // A batch that leaves work is due again immediately. The millisecond lets inputs run between two batches.
         let soonest = self.now.plus_ms(1);
         let mut due = self.next_survey();
         if self.replica.store.map.uses_keyspace() {
@@ -229,6 +230,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     fn run_timers(&mut self) {
+        // This comes first, or a round could end without a new member, or with the confirmation of a dead process.
         self.refresh_peers();
 
         if self.replica.store.map.uses_keyspace() {
@@ -245,6 +247,7 @@ impl<S: Product> Context<'_, S> {
             self.purge();
             self.free_reserve();
 
+            // Expiry and resync passes change the state without a dot, so gossip would not notice.
             if self.replica.sum() != before {
                 self.gossip.handle_state_change(self.now);
             }

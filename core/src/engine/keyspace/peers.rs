@@ -79,7 +79,7 @@ impl ResyncState {
         self.is_reachable && self.full_pass_at.is_some_and(|at| at <= now)
     }
 
-    /// What remains when the peer restarts.
+    /// What remains when the peer restarts. A task must stay, because this node has still missed the deletion.
     fn carried_over(self) -> Self {
         Self { due: self.due, completed: self.completed, ..Self::default() }
     }

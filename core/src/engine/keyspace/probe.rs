@@ -76,6 +76,7 @@ impl<S: Storage> Outbox<S> {
         self.ranges.push(range).is_ok()
     }
 
+    /// Replaces an earlier probe of the same kind, which is obsolete. A request that gets no response is repeated.
     fn enqueue(&mut self, new: Queued) {
         match self.queued.iter_mut().find(|queued| queued.to == new.to && queued.probe.kind == new.probe.kind) {
             Some(queued) => *queued = new,
@@ -121,6 +122,8 @@ impl<S: Product> Context<'_, S> {
 
     /// Queues the response to a list of the dots that a peer stores.
     fn queue_dead<'m>(&mut self, to: NodeIndex, id: u32, holdings: &impl Lists<'m>) {
+        // A node with a task may store deleted values itself, and a hole may be a deletion. It cannot report either, so
+        // `DeadSoFar` makes the requester ask the other peers too.
         let mut is_certain = !self.needs_resync();
         let replica = &*self.replica;
         let outbox = &mut self.state.outbox;
@@ -145,10 +148,14 @@ impl<S: Product> Context<'_, S> {
         let has_all_holes = visit_ranges(causality, holes, |hole| outbox.push_range(start, hole));
 
         let page = start..outbox.ranges.len();
+
+        // The last dot tells the requester that all holes before it are answered for. After a truncated page, it would
+        // close holes whose entries this node stores.
         let foreign_end = if has_all_holes { ForeignDot::at_end_of(causality, holes) } else { None };
         outbox.enqueue(Queued { to, probe: Probe { kind: ProbeKind::Fates, id }, page, is_whole: false, foreign_end });
     }
 
+    /// A truncated list is safe: the receiver then assumes that the omitted members may store any entry.
     fn write_outages<W: Sink, F: Form>(&self, kind: ProbeKind, writer: &mut Writer<'_, '_, W, F>) {
         let mut outages = writer.incarnations();
         if kind == ProbeKind::Confirm && self.replica.store.map.uses_keyspace_level_2() {

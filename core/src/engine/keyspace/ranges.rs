@@ -49,6 +49,7 @@ impl<S: Storage> Target<S> {
     }
 
     /// Adds the rows in which a digest is ahead. Returns false if it has a row that is unknown here or does not fit.
+    /// The caller must then not rely on the target: it could be reached while that row's changes are still missing.
     pub(super) fn extend<'m>(&mut self, causality: &Causality<S>, lists: &impl Lists<'m>) -> bool {
         for (name, frontier) in lists.digest() {
             let Some(row) = find_row(causality, name) else { return false };
@@ -148,6 +149,8 @@ pub(super) fn visit_dead<S: Product>(
 ) -> bool {
     let map = &replica.store.map;
     let row = replica.causality.rows.get(range.row);
+
+    // A hole may be alive. A peer would free its value if it were reported as dead.
     let mut visit_without_holes = |mut dead: Range| {
         for hole in map.keyspace_holes().into_iter().flat_map(move |holes| holes.within(dead)) {
             if hole.after > dead.after && !each(Range { last: hole.after, ..dead }) {

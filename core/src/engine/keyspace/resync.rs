@@ -276,7 +276,8 @@ impl<S: Product> Context<'_, S> {
             return false;
         }
 
-        // With equal vectors, gossip has nothing to send. A pass is tried first, and then a repair.
+        // With equal vectors, gossip has nothing to send. A pass is tried first, because the usual cause is a missed
+        // deletion. A repair would send the whole state, and could not remove the value.
         let mut stuck =
             with_peer.stuck.filter(|stuck| stuck.sum == ours).unwrap_or(Stuck { sum: ours, since: now, task: None });
         if stuck.task.is_none() && now.ms_since(stuck.since) >= STUCK_PASS_AFTER_MS {
@@ -290,6 +291,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     /// Once this node has caught up with a peer, records what has to complete before the node is ready.
+    /// Later tasks do not count, or a node under constant deletions might never be ready.
     pub(super) fn note_caught_up(&mut self, from: NodeIndex) {
         let inquiry =
             if self.state.inquiry.is_pending(&self.replica.store.map) { self.state.inquiry.next_number() } else { 0 };
@@ -351,6 +353,8 @@ impl<S: Product> Context<'_, S> {
         let Some((_, at)) = first.filter(|(due, _)| *due <= self.now) else { return };
         resync.turn = at + 1;
 
+        // A full node cannot catch up, so its pass omits `Cursor::Start`. A deleted value can then still arrive behind
+        // the cursor, so the pass is not clean: it completes no task with other peers.
         let is_full = peers[at].resync.full_pass_at.is_some();
         let cursor = if is_full { Cursor::FIRST } else { Cursor::Start };
         let pass = Pass {
@@ -368,6 +372,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     fn request_page(&mut self, pass: Pass, earlier: Attempts) -> Pass {
+        // Each attempt has its own id, because it lists the dots again, and `pass.next` is the end of the latest list.
         let id = self.state.outbox.next_id(self.gossip.incarnation());
         self.state.outbox.push(pass.source, ProbeKind::Holdings, id);
 
@@ -435,7 +440,8 @@ impl<S: Product> Context<'_, S> {
             let seq = map.seq(at);
 
             // A value above the floor was not deleted. It was overwritten, and the new write was lost with its author.
-            // Keep the value; a repair will restore it on the source.
+            // Keep the value; a repair will restore it on the source. A full node has not caught up, so the new write
+            // may just be one that it refuses. It frees the value, or it might never have space for that write.
             let is_dead = map.written(at.slot).is_some_and(|(_, stamp_us)| {
                 map.has_value(at.slot) && (pass.is_full || stamp_us <= map.watermark().stamp_us)
             });
@@ -473,6 +479,7 @@ impl<S: Product> Context<'_, S> {
             }
         }
 
+        // A source that has missed the same deletions reports none of them, so its pass cannot stand for the others.
         if pass.is_clean {
             resync.completed = resync.completed.max(pass.completes);
         }
@@ -494,7 +501,8 @@ impl<S: Product> Context<'_, S> {
             return;
         };
 
-        // After an incomplete response, the next page starts where the response ends.
+        // After an incomplete response, the next page starts where the response ends. The dead values in the rest of
+        // the request would otherwise survive the pass.
         resync.dead.clear();
         let has_read_all = visit_ranges(causality, &message.lists, |range| resync.dead.push(range).is_ok());
         let is_whole = has_read_all && message.header.full;
@@ -510,6 +518,8 @@ impl<S: Product> Context<'_, S> {
         };
         pass.is_clean &= is_clean && (pass.cursor != Cursor::Start || resync.missed.iter().all(has_seen));
 
+        // The source also reports overwritten values as dead. Freeing one before its successor has arrived would show
+        // the key as deleted, and lose it if the source is lost meanwhile.
         resync.target.clear();
         let must_wait = !pass.is_full && (pass.cursor == Cursor::Start || !resync.dead.is_empty());
         let makes_progress = pass.next != pass.cursor;
@@ -557,6 +567,8 @@ impl<S: Product> Engine<S> {
     #[cold]
     pub(in crate::engine) fn resync_after_missed_deletion(&mut self, from: NodeIndex, last: Dot, now: Instant) {
         let Some(cx) = self.context(now) else { return };
+
+        // This node passes the skip on, and without the horizon its peers would not resynchronize.
         cx.replica.store.map.raise_horizon(last);
         match cx.state.resync.missed.iter_mut().find(|dot| dot.row == last.row) {
             Some(dot) => dot.seq = last.seq.max(dot.seq),

@@ -164,6 +164,9 @@ impl<S: Product> Engine<S> {
         if !ranked && !self.is_impossible_incarnation(incarnation) {
             self.gossip.record_incarnation(from, incarnation, now.at);
         }
+
+        // A late message of an earlier incarnation says nothing about the running process, which may be an older
+        // version or have lost its data. Its entries are still merged, but its level, clock and probe do not count.
         let is_current = ranked || self.gossip.incarnation_of(from) == Some(incarnation);
 
         let is_incompatible = self.is_incompatible(message);
@@ -181,12 +184,17 @@ impl<S: Product> Engine<S> {
             self.stats.refused_unreadable += 1;
             return Disposition::Done;
         }
+
+        // A lower level does not mark the skips that hide deletions or holes, so this node would take them for
+        // overwritten entries. Nothing is lost: the sender switches on the greeting, and sends its entries again.
         if theirs < ours {
             cx.greet(from);
             return Disposition::Done;
         }
 
         let Some(level) = level else { return Disposition::Gossip };
+
+        // A stale message would extend its TTLs by the suspension. The sender treats it as lost.
         if cx.is_stale(from, level.wall_ms, now.wall_us) {
             return Disposition::Done;
         }
@@ -194,6 +202,9 @@ impl<S: Product> Engine<S> {
             self.switch(theirs, now);
         }
 
+        // The floor is raised before the entries are merged, or a late copy of a deleted value would lie above it and
+        // be accepted. A resync pass also frees only values at or below it.
+        //
         // Ignore an impossibly high floor: new timestamps must exceed the floor, so it would block all writes.
         if self.replica.causality.clock.is_possible(floor_us) {
             self.replica.restore_watermark(GcWatermark { stamp_us: floor_us });
@@ -202,6 +213,8 @@ impl<S: Product> Engine<S> {
         if is_current && let Some(mut cx) = self.context(now.at) {
             cx.note_wall_clock(from, level.wall_ms);
             cx.note_heard(from);
+
+            // A deadline that is set now would move when the uptime is corrected, so the message counts as lost.
             let is_verified = cx.verify_downtime();
             if !is_verified {
                 return Disposition::Done;

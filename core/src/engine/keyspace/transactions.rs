@@ -76,6 +76,8 @@ impl<S: Storage> Transactions<S> {
     fn keep_together(&mut self, range: Range) {
         // A checkpoint repeats the ranges of earlier batches.
         self.ranges.retain(|known| *known != range);
+
+        // Dropping a range loses no change, but its transaction may be split between messages.
         if self.ranges.is_full() {
             let earlier = self.ranges.iter().take(LONGEST_RANGES + 1).enumerate();
             let shortest = earlier.min_by_key(|(_, range)| range.last - range.after).map_or(0, |(at, _)| at);

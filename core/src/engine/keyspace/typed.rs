@@ -166,7 +166,8 @@ impl<S: Product> Engine<S> {
         Ok(done)
     }
 
-    /// Checks that all entries will be accepted, and evicts dead entries until they fit.
+    /// Checks that all entries will be accepted, and evicts dead entries until they fit. Without a disk, a stored entry
+    /// cannot be taken back, so a later refusal would leave a part of the transaction.
     #[inline]
     fn check_transaction(
         &mut self,
@@ -225,6 +226,8 @@ impl<S: Product> Engine<S> {
 
         edit.id.with_text(|key| {
             let exists = self.replica.latest_with_staged(key).is_some_and(|(value, _)| value.is_some());
+
+            // Success would acknowledge a deletion that leaves the value visible.
             if exists {
                 return done;
             }
@@ -235,7 +238,8 @@ impl<S: Product> Engine<S> {
         })
     }
 
-    /// Restores the deadline that a transaction chose for a change that has just become durable.
+    /// Restores the deadline that a transaction chose for a change that has just become durable. The entry has only
+    /// a TTL, so the key would otherwise live longer by the time that the disk has taken.
     #[inline]
     pub(in crate::engine) fn restore_keyspace_deadline(&mut self, dot: Dot) {
         let Some(overlay) = self.overlay.as_deref_mut().and_then(Option::as_mut) else { return };

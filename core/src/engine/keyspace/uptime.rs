@@ -104,6 +104,8 @@ impl<S: Product> Context<'_, S> {
     pub(super) fn resume_uptime(&mut self, clocks: Clocks, wall_us: Option<u64>) {
         let wall_us = wall_us.filter(|wall_us| self.replica.causality.clock.is_possible(*wall_us));
         let by_wall = wall_us.and_then(|wall_us| uptime_by_wall(clocks.own, wall_us));
+
+        // An uptime below the log's would revive values that had expired before the restart.
         let base_us = by_wall.unwrap_or(0).max(clocks.own.uptime_us);
 
         let unverified = self.gossip.has_peers().then_some(clocks);
@@ -156,6 +158,7 @@ impl<S: Product> Context<'_, S> {
         uptime.disputed_until = None;
         uptime.has_doubtful_deadlines = false;
 
+        // A jump ahead expires values, which cannot be undone once they are freed, so one peer's clock is not enough.
         if offsets.len() > 1
             && let Some(later_us) = later_us
         {
@@ -172,7 +175,8 @@ impl<S: Product> Context<'_, S> {
         self.set_map_time();
     }
 
-    /// Sets the uptime back, and discards what was concluded from later uptimes.
+    /// Sets the uptime back, and discards what was concluded from later uptimes. A check-in's result would otherwise
+    /// confirm entries that are hidden only afterwards, and `durable_us` would cover renewals that are still staged.
     fn rewind_uptime(&mut self, uptime_us: u64) {
         self.set_uptime(uptime_us);
         self.state.uptime.durable_us = 0;
@@ -275,6 +279,8 @@ impl<S: Product> Engine<S> {
         let before = core::mem::replace(&mut uptime.advanced_at, now.at);
         cx.replica.causality.clock.advance_future(now.at.as_micros().saturating_sub(before.as_micros()));
 
+        // Under constant writes, some change is always staged. `durable_us` therefore trails: it advances to the uptime
+        // of a sample once the changes staged by then are committed.
         if uptime.staged.index <= cx.replica.commit_index() {
             let now_us = cx.replica.store.map.keyspace_now_us();
             uptime.durable_us = if cx.replica.staged() == 0 { now_us } else { uptime.staged.uptime_us };

@@ -119,7 +119,8 @@ impl<S: Product> Engine<S> {
         self.level0.ignores_until.as_deref().is_some_and(|until| now < *until)
     }
 
-    /// Whether the row was dropped recently, so that peers' references to it must be ignored.
+    /// Whether the row was dropped recently, so that peers' references to it must be ignored. This node would otherwise
+    /// relearn the row from the first peer that has not received the archive.
     #[inline]
     pub(in crate::engine) fn is_ignored_row(&self, row: (NodeIndex, u64), now: Instant) -> bool {
         self.has_just_dropped(now) && self.is_dropped(row)

@@ -68,10 +68,14 @@ impl<S: Product> Expiry<S> {
     pub(super) fn carry_over(&self, replica: &mut Replica<S>, at: u32) {
         let Some(seen) = self.seen.get(at as usize).filter(|seen| seen.due != NEVER) else { return };
         let Some((row, stamp_us)) = replica.store.map.written(at) else { return };
+
+        // The slot was written after the scan, and the earlier deadline would expire the new value.
         if stamp_us != seen.stamp_us {
             return;
         }
 
+        // The delay only staggers deletions. At level 1, each node hides the value by itself, so all need the same
+        // deadline.
         let delay_us = 1_000 * delete_delay_ms(replica, replica.causality.rows.get(row).node);
         // The timer of level 1 hides an overdue value, and emits its event.
         let deadline_us = seen.due.as_micros().saturating_sub(delay_us).max(replica.store.map.keyspace_now_us() + 1);
@@ -159,6 +163,7 @@ impl<S: Product> Engine<S> {
 
     /// Scans for new writes and deletes expired keys. O(keys).
     pub(crate) fn expire_with(&mut self, expiry: &mut Expiry<S>, now: Instant) {
+        // From level 1 on, a renewal leaves the value's timestamp unchanged, so this would delete renewed keys.
         if self.uses_keyspace() {
             return;
         }

@@ -61,7 +61,9 @@ impl<S: Product> Engine<S> {
             Some(row) => {
                 range.row = row;
                 range.from = self.replica.causality.rows.get(row).frontier;
-                // A peer may have dots beyond the frontier, which no digest shows.
+
+                // A peer may have up to `WINDOW` dots beyond the frontier, which no digest shows. If one were reused,
+                // that peer would count the new change as applied, and never ask for it.
                 self.continue_row(tentative, Dot { row, seq: range.from + WINDOW + 1 }, now);
             }
             None => self.replica.causality.rows.has_private_row = false,
@@ -86,6 +88,8 @@ impl<S: Product> Engine<S> {
             return None;
         }
 
+        // Unreachable members are most likely to have unseen changes in the newest row, whose dots would be reused. So
+        // an incomplete poll chooses an older row if there is one, and after a failed poll no row is known to be safe.
         let place = match reached {
             Reached::All => newest,
             Reached::Part(first) => first.at() % newest.max(1),
