@@ -12,6 +12,7 @@ mod renewals;
 mod schedules;
 mod sorted;
 mod transactions;
+mod waits;
 
 use rumormill_core::typed::{Bytes, Decimal, Key, Kind, Transaction, View};
 
