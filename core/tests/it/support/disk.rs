@@ -7,6 +7,7 @@ use rumormill_core::{Batch, Config, Member, Node, Now, Strategy};
 
 use crate::support::{Start, reseeded};
 
+/// The configuration of the node under test.
 pub(crate) const DURABLE: Config = Config {
     incarnation: 1_000,
     durable: true,
@@ -19,6 +20,7 @@ pub(crate) const DURABLE: Config = Config {
     max_clock_ahead_ms: 60_000,
     events: false,
 };
+
 /// The initial wall time, in microseconds.
 pub(crate) const WALL_US: u64 = 1_700_000_000_000_000;
 
@@ -26,6 +28,7 @@ pub(crate) fn limits() -> Limits {
     Limits { staged_bytes: 600, held_replies: 64, rows: 64, ..super::limits(3) }
 }
 
+/// The stored batches, by number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk(pub(crate) BTreeMap<u64, Vec<u8>>);
 
@@ -42,6 +45,7 @@ impl Disk {
     }
 }
 
+/// The time `ms` after the start of a test, with a wall clock.
 pub(crate) fn at(ms: u64) -> Now {
     Now { at: rumormill_core::Instant::from_millis(ms), wall_us: Some(WALL_US + ms * 1_000) }
 }
@@ -51,8 +55,11 @@ pub(crate) fn node(disk: &Disk, incarnation: u64, ids: &str, now: Now) -> Node<H
     node_with(limits(), disk, incarnation, ids, now)
 }
 
+/// Like [`node`], with other limits.
 pub(crate) fn node_with(limits: Limits, disk: &Disk, incarnation: u64, ids: &str, now: Now) -> Node<Heap> {
-    recovered(Node::with_limits(reseeded(Config { incarnation, ..DURABLE }), limits).unwrap(), disk, ids, now)
+    let config = reseeded(Config { incarnation, ..DURABLE });
+    let node = Node::with_limits(config, limits).unwrap();
+    recovered(node, disk, ids, now)
 }
 
 /// Initializes a new node as `n1` and recovers it from the disk.
@@ -60,6 +67,7 @@ pub(crate) fn recovered(mut node: Node<Heap>, disk: &Disk, ids: &str, now: Now) 
     let init =
         format!(r#"{{"src":"c0","dest":"n1","body":{{"type":"init","msg_id":1,"node_id":"n1","node_ids":{ids}}}}}"#);
     node.handle_line(now, init.as_bytes()).unwrap();
+
     let mut recovery = node.recovery().expect("a durable node starts with recovery");
     for (number, batch) in &disk.0 {
         recovery.read(*number, batch).unwrap();
@@ -81,6 +89,7 @@ pub(crate) fn begun_as(start: Start, disk: &mut Disk, peers: &[&str]) -> (Node<H
     let listed = if start == Start::Listed { peers } else { &[] };
     let ids = format!("{:?}", [&["n1"], listed].concat());
     let mut node = begun(limits(), disk, &ids);
+
     for peer in &peers[listed.len()..] {
         node.member_mut().unwrap().add_member(at(0), peer).unwrap();
         sync(&mut node, disk, at(0));
@@ -109,11 +118,13 @@ pub(crate) fn sync(node: &mut Node<Heap>, disk: &mut Disk, now: Now) {
     }
 }
 
+/// Returns all lines that the node has to send.
 pub(crate) fn drain_output(node: &mut Node<Heap>, now: Now) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = Vec::new();
     while node.poll_transmit(now, &mut line).unwrap().is_some() {
-        lines.push(String::from_utf8(std::mem::take(&mut line)).unwrap());
+        lines.push(str::from_utf8(&line).unwrap().to_owned());
+        line.clear();
     }
     lines
 }
@@ -127,15 +138,16 @@ pub(crate) fn ask(node: &mut Node<Heap>, now: Now, body: &str) -> Vec<String> {
 
 /// Delivers one entry from a peer, with the sequence number `seq + 1` in that peer's epoch 7.
 pub(crate) fn receive(node: &mut Node<Heap>, now: Now, from: &str, seq: u64, entry: &str) {
-    let (digest, data) = (format!(r#"{{"{from}@7":{}}}"#, seq + 1), format!(r#"[["{from}@7",{seq},{entry}]]"#));
+    let digest = format!(r#"{{"{from}@7":{}}}"#, seq + 1);
+    let data = format!(r#"[["{from}@7",{seq},{entry}]]"#);
     let body = format!(r#"{{"type":"gossip","inc":7,"digest":{digest},"data":{data}}}"#);
     let line = format!(r#"{{"src":"{from}","dest":"n1","body":{body}}}"#);
     node.handle_line(now, line.as_bytes()).unwrap();
 }
 
 /// Delivers a peer's digest that reports `n1` in this epoch, with this frontier.
-pub(crate) fn shows(node: &mut Node<Heap>, now: Now, from: &str, life: u64, frontier: u64) {
-    let body = format!(r#"{{"type":"gossip","inc":7,"digest":{{"n1@{life}":{frontier}}}}}"#);
+pub(crate) fn shows(node: &mut Node<Heap>, now: Now, from: &str, epoch: u64, frontier: u64) {
+    let body = format!(r#"{{"type":"gossip","inc":7,"digest":{{"n1@{epoch}":{frontier}}}}}"#);
     let line = format!(r#"{{"src":"{from}","dest":"n1","body":{body}}}"#);
     node.handle_line(now, line.as_bytes()).unwrap();
 }
@@ -149,10 +161,12 @@ pub(crate) fn talk_once(node: &mut Node<Heap>, peer: &mut Member<Heap>, ms: u64)
 pub(crate) fn talk_with_loss(node: &mut Node<Heap>, peer: &mut Member<Heap>, ms: u64, is_lost: fn(&str) -> bool) {
     node.handle_timeout(at(ms));
     peer.handle_timeout(at(ms));
+
     for line in drain_output(node, at(ms)).iter().filter(|line| !is_lost(line)) {
         // The peer rejects replies to clients.
         let _ = peer.handle_line(at(ms), line.trim_end().as_bytes());
     }
+
     let mut line = Vec::new();
     while peer.poll_transmit(at(ms), &mut line).unwrap().is_some() {
         node.handle_line(at(ms), line.trim_ascii_end()).unwrap();

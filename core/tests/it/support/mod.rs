@@ -5,12 +5,13 @@ pub(crate) mod disk;
 pub(crate) mod one;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
 use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Config, Member, Options};
+use rumormill_core::{Config, Member, Options, Strategy};
 pub(crate) use rumormill_sim::seeds::{reseed, sample, seeds};
 use rumormill_sim::{Cluster, Delay, Delivery, Links, Seat, State};
 
@@ -71,8 +72,22 @@ impl Rng {
         rumormill_core::id::mix(self.0)
     }
 
+    /// A number in `0..bound`.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
+    }
+
+    /// One of the items, which takes one draw.
+    pub(crate) fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.below(items.len() as u64) as usize]
+    }
+
+    /// Shuffles the items, by the method of Fisher and Yates.
+    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
+        for at in (1..items.len()).rev() {
+            let other = self.below(at as u64 + 1) as usize;
+            items.swap(at, other);
+        }
     }
 
     pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
@@ -88,15 +103,19 @@ pub(crate) const CALM: Links = Links {
     bytes_per_second: None,
     delivery: Delivery::Precise,
 };
+
+/// Messages take up to 250 ms and overtake each other. Three in ten are lost, and one in ten is duplicated.
 pub(crate) const HOSTILE: Links =
     Links { delay: Delay::Uniform { least_us: 1_000, most_us: 250_000 }, loss: 0.3, duplicates: 0.1, ..CALM };
 
+/// A cluster of diskless nodes. It dereferences to the simulator's [`Cluster`].
 pub(crate) struct Sim {
     cluster: Cluster<Member<Heap>>,
     pub(crate) rng: Rng,
     /// Rules that are disabled on all nodes, even after a restart.
     without: Vec<Rule>,
     options: Vec<Options>,
+    /// The id of the last client request.
     msg_id: u64,
 }
 
@@ -134,8 +153,10 @@ impl Sim {
         let seed = reseed(seed);
         let mut options = vec![options; nodes];
         for (at, options) in (0..).zip(&mut options) {
-            (options.config.seed, options.config.incarnation) = (seed ^ at, 1_000_000 + at);
+            options.config.seed = seed ^ at;
+            options.config.incarnation = 1_000_000 + at;
         }
+
         let cluster = Cluster::new(nodes, links, seed, |seat| joined(seat, options[seat.at]));
         Self { cluster, rng: Rng(seed), without: Vec::new(), options, msg_id: 0 }
     }
@@ -144,22 +165,30 @@ impl Sim {
     pub(crate) fn start_with(&mut self, at: usize, options: Options) {
         self.cluster.start(at, |seat| joined(seat, options));
         let without = self.without.clone();
-        self.with(at, |node, _| without.iter().for_each(|rule| node.switch_off(*rule)));
+        self.switch_off_at(at, &without);
     }
 
     /// Disables rules on all nodes, including those that start later.
     pub(crate) fn switch_off(&mut self, rules: &[Rule]) {
         self.without.extend_from_slice(rules);
         for at in 0..self.len() {
-            self.with(at, |node, _| rules.iter().for_each(|rule| node.switch_off(*rule)));
+            self.switch_off_at(at, rules);
         }
+    }
+
+    fn switch_off_at(&mut self, at: usize, rules: &[Rule]) {
+        self.with(at, |node, _| {
+            for rule in rules {
+                node.switch_off(*rule);
+            }
+        });
     }
 
     /// Crashes and restarts the process. Its state is lost, and it starts a new epoch unless `incarnation` says
     /// otherwise.
     pub(crate) fn restart(&mut self, at: usize, incarnation: Option<u64>) {
-        let before = &mut self.options[at].config.incarnation;
-        *before = incarnation.unwrap_or(*before + 1_000);
+        let config = &mut self.options[at].config;
+        config.incarnation = incarnation.unwrap_or(config.incarnation + 1_000);
         self.start_with(at, self.options[at]);
     }
 
@@ -175,6 +204,11 @@ impl Sim {
         if one_way { self.mute(side) } else { self.partition(side) }
     }
 
+    /// Partitions `side` from the other nodes. With the given chance, only the messages from `side` are blocked.
+    pub(crate) fn partition_or_mute(&mut self, side: &[usize], rng: &mut Rng, mute_per_mille: u64) {
+        if rng.chance(mute_per_mille) { self.mute(side) } else { self.partition(side) }
+    }
+
     /// Sends a client request without delay. Returns the reply as JSON.
     pub(crate) fn ask(&mut self, at: usize, body: &str) -> serde_json::Value {
         self.msg_id += 1;
@@ -183,23 +217,42 @@ impl Sim {
         serde_json::from_str(&reply).unwrap()
     }
 
+    /// Sends a `broadcast` request, which the node may refuse.
+    pub(crate) fn broadcast(&mut self, at: usize, value: impl Display) {
+        self.ask(at, &format!(r#""type":"broadcast","message":{value}"#));
+    }
+
+    /// Sends an `add` request, which the node may refuse.
+    pub(crate) fn add(&mut self, at: usize, delta: i64) {
+        self.ask(at, &format!(r#""type":"add","delta":{delta}"#));
+    }
+
+    /// How many of the changes of the current incarnation of `writer` are on node `at`.
+    pub(crate) fn frontier(&self, at: usize, writer: usize) -> u64 {
+        let rows = &self.node(at).replica().causality.rows;
+        let row = rows.find(self.node(writer).me(), self.node(writer).incarnation());
+        row.map_or(0, |row| rows.get(row).frontier)
+    }
+
+    /// Runs for `ms` milliseconds, and returns how many messages the nodes have sent meanwhile.
+    pub(crate) fn count_messages_for_ms(&mut self, ms: u64) -> u64 {
+        messages_during(self, |sim| sim.run_for_ms(ms))
+    }
+
     /// How many messages each node has sent.
     pub(crate) fn sent_by(&self) -> Vec<u64> {
         self.traffic().iter().map(|node| node.sent).collect()
     }
 
-    /// Returns the most messages of one group within any second, where `of` assigns the groups. Needs
-    /// [`Cluster::keep_log`].
-    pub(crate) fn worst_second<K: Ord>(&self, of: impl Fn(usize, usize) -> K) -> usize {
-        let mut times: BTreeMap<K, Vec<u64>> = BTreeMap::new();
+    /// Returns the most messages of one group within any second. `group_of` assigns the groups by sender and receiver.
+    /// Needs [`Cluster::keep_log`].
+    pub(crate) fn worst_second<K: Ord>(&self, group_of: impl Fn(usize, usize) -> K) -> usize {
+        let mut times_us: BTreeMap<K, Vec<u64>> = BTreeMap::new();
         for sent in self.log() {
-            times.entry(of(sent.from, sent.to)).or_default().push(sent.at_us);
+            times_us.entry(group_of(sent.from, sent.to)).or_default().push(sent.at_us);
         }
-        let within = |times: &Vec<u64>| {
-            let count = |first: usize| times[first..].iter().take_while(|at| **at < times[first] + 1_000_000).count();
-            (0..times.len()).map(count).max().unwrap_or(0)
-        };
-        times.values().map(within).max().unwrap_or(0)
+
+        times_us.values().map(|times_us| most_within_a_second(times_us)).max().unwrap_or(0)
     }
 
     /// Asserts that a converged cluster falls silent within 300 s, unless loss alone keeps a poll going.
@@ -210,7 +263,7 @@ impl Sim {
         const TWO_POLLS_MS: u64 = 75_000;
 
         self.run_for_ms(300_000 - TWO_POLLS_MS);
-        let messages = messages_during(self, |sim| sim.run_for_ms(TWO_POLLS_MS));
+        let messages = self.count_messages_for_ms(TWO_POLLS_MS);
         if self.is_silent() {
             return;
         }
@@ -232,6 +285,20 @@ impl Sim {
     }
 }
 
+/// The largest number of these ascending times that fall within one second.
+fn most_within_a_second(times_us: &[u64]) -> usize {
+    let count_from = |first: usize| {
+        let end_us = times_us[first] + 1_000_000;
+        times_us[first..].iter().take_while(|at_us| **at_us < end_us).count()
+    };
+    (0..times_us.len()).map(count_from).max().unwrap_or(0)
+}
+
+/// Each strategy with each of these cases.
+pub(crate) fn each_strategy_with<T>(cases: impl IntoIterator<Item = T> + Clone) -> impl Iterator<Item = (Strategy, T)> {
+    Strategy::ALL.into_iter().flat_map(move |strategy| cases.clone().into_iter().map(move |case| (strategy, case)))
+}
+
 /// The number of messages between nodes while `run` runs.
 pub(crate) fn messages_during(sim: &mut Sim, run: impl FnOnce(&mut Sim)) -> u64 {
     let before = sim.counts().sent;
@@ -239,7 +306,7 @@ pub(crate) fn messages_during(sim: &mut Sim, run: impl FnOnce(&mut Sim)) -> u64 
     sim.counts().sent - before
 }
 
-/// Runs one operation of any kind at a random node. Returns the number that it adds to the counter.
+/// Runs a broadcast, an addition or a write at a random node. Returns the number that it adds to the counter.
 pub(crate) fn operate(sim: &mut Sim, rng: &mut Rng, op: u64) -> i128 {
     let at = rng.below(sim.len() as u64) as usize;
     match rng.below(8) {
@@ -270,24 +337,26 @@ pub(crate) fn for_seeds(count: u64, run: impl Fn(u64) + std::panic::RefUnwindSaf
     }
 }
 
-/// Runs mixed operations on random nodes, with changing partitions, some of them one-way. `cuts` draws the number of
-/// concurrent partitions; with several, reachability is not transitive. Returns the expected value of the counter.
-pub(crate) fn abuse(sim: &mut Sim, ops: u64, mean_gap_us: u64, cuts: impl Fn(&mut Rng) -> u64) -> i128 {
-    let nodes = sim.len();
+/// Runs mixed operations on random nodes, with changing partitions, some of them one-way. `partitions` draws the number
+/// of concurrent partitions; with several, reachability is not transitive. Returns the expected value of the counter.
+pub(crate) fn abuse(sim: &mut Sim, ops: u64, mean_gap_us: u64, partitions: impl Fn(&mut Rng) -> u64) -> i128 {
     let mut rng = Rng(sim.rng.next());
     let mut total = 0;
-    let mut next_cut = sim.now_us();
+    let mut repartition_at_us = sim.now_us();
+
     for op in 0..ops {
         let at_us = sim.now_us() + rng.below(2 * mean_gap_us);
         sim.run_until(at_us);
-        if sim.now_us() >= next_cut {
-            next_cut = sim.now_us() + rng.below(4_000_000);
+
+        if sim.now_us() >= repartition_at_us {
+            repartition_at_us = sim.now_us() + rng.below(4_000_000);
             sim.heal();
-            for _ in 0..cuts(&mut rng) {
-                let side: Vec<usize> = (0..nodes).filter(|_| rng.chance(400)).collect();
-                sim.cut(&side, rng.chance(250));
+            for _ in 0..partitions(&mut rng) {
+                let side: Vec<usize> = (0..sim.len()).filter(|_| rng.chance(400)).collect();
+                sim.partition_or_mute(&side, &mut rng, 250);
             }
         }
+
         total += operate(sim, &mut rng, op);
     }
     total
@@ -296,7 +365,8 @@ pub(crate) fn abuse(sim: &mut Sim, ops: u64, mean_gap_us: u64, cuts: impl Fn(&mu
 /// The configuration of a property test, with a sample of the usual cases.
 pub(crate) fn seeded() -> proptest::test_runner::Config {
     let usual = proptest::test_runner::Config::default();
-    let (cases, rng_seed) = (sample(usual.cases.into()) as u32, proptest::test_runner::RngSeed::Fixed(reseed(0)));
+    let cases = sample(usual.cases.into()) as u32;
+    let rng_seed = proptest::test_runner::RngSeed::Fixed(reseed(0));
     proptest::test_runner::Config { cases, rng_seed, failure_persistence: None, max_shrink_iters: 2_000, ..usual }
 }
 

@@ -30,12 +30,15 @@ impl Sent {
     }
 }
 
+/// The node under test, with a record of all that it has sent to peers.
 pub(crate) struct One {
     nodes: Nodes<Node<Heap>>,
     pub(crate) now_us: u64,
     pub(crate) sent: Vec<Sent>,
+    /// The node's id, which is empty until it has joined.
     me: String,
     msg_id: u64,
+    /// The rules to disable once the node has joined.
     without: Vec<Rule>,
 }
 
@@ -47,7 +50,8 @@ pub(crate) fn config(incarnation: u64, strategy: Strategy) -> Config {
 /// The hash of the view with these incarnations.
 pub(crate) fn view(incarnations: &[(&str, u64)]) -> String {
     let term = |(id, incarnation): &(&str, u64)| mix2(hash_bytes(id.as_bytes()), incarnation + 1);
-    format!("{:016x}", incarnations.iter().map(term).fold(0, u64::wrapping_add))
+    let hash = incarnations.iter().map(term).fold(0, u64::wrapping_add);
+    format!("{hash:016x}")
 }
 
 impl One {
@@ -60,19 +64,26 @@ impl One {
         // A device without a clock, unless a test gives it one.
         nodes.set_clock(0, None);
         nodes.start(0, Node::with_limits(reseeded(config), limits).unwrap());
+
         Self { nodes, now_us: 0, sent: Vec::new(), me: String::new(), msg_id: 1_000, without: without.to_vec() }
     }
 
     /// Joins the cluster, after which the node sends messages.
     pub(crate) fn join(&mut self, me: &str, ids: &[&str]) {
         self.with(|node, now| node.join(me, ids.iter().copied(), now).map(drop)).unwrap();
-        self.begun(me);
+        self.on_joined(me);
     }
 
-    fn begun(&mut self, me: &str) {
+    fn on_joined(&mut self, me: &str) {
         me.clone_into(&mut self.me);
+
         let without = self.without.clone();
-        self.with(|node, _| without.iter().for_each(|rule| node.switch_off(*rule)));
+        self.with(|node, _| {
+            for rule in without {
+                node.switch_off(rule);
+            }
+        });
+
         self.drain();
     }
 
@@ -100,12 +111,16 @@ impl One {
     pub(crate) fn line(&mut self, line: &str) -> Option<Json> {
         let next_us = self.now_us + 1_000;
         self.run_until(next_us);
-        assert_eq!(self.nodes.handle_line(self.now_us, 0, line.as_bytes()), Fate::Taken, "{line}");
+
+        let fate = self.nodes.handle_line(self.now_us, 0, line.as_bytes());
+        assert_eq!(fate, Fate::Taken, "{line}");
         let reply = self.drain();
+
+        // The line may have been `init`.
         if self.me.is_empty() && self.node().member().is_some() {
             let members = &self.node().replica().causality.members;
             let me = members.id(members.me()).to_owned();
-            self.begun(&me);
+            self.on_joined(&me);
         }
         reply
     }
@@ -113,35 +128,38 @@ impl One {
     /// Handles a message from a peer. `body` is the text after the type.
     pub(crate) fn receive(&mut self, src: &str, body: &str) {
         let line = format!(r#"{{"src":"{src}","dest":"{}","body":{{"type":"gossip",{body}}}}}"#, self.me);
-        assert!(self.line(&line).is_none(), "the node should not reply to {line}");
+        let reply = self.line(&line);
+        assert!(reply.is_none(), "the node should not reply to {line}");
     }
 
     /// Handles a client request. Returns the body of the reply.
     pub(crate) fn ask(&mut self, body: &str) -> Json {
         self.msg_id += 1;
         let line = format!(r#"{{"src":"c1","dest":"{}","body":{{{body},"msg_id":{}}}}}"#, self.me, self.msg_id);
-        self.line(&line).unwrap_or_else(|| panic!("no reply to {line}"))["body"].clone()
+        let reply = self.line(&line).unwrap_or_else(|| panic!("no reply to {line}"));
+        reply["body"].clone()
     }
 
+    /// Makes a local change, and polls the messages that it causes.
     pub(crate) fn update(&mut self, change: Change<'_>) {
         self.with(|node, now| node.update(now, change)).unwrap();
         self.drain();
     }
 
+    /// Records the node's messages to peers. Returns its last reply to a client, if any.
     fn drain(&mut self) -> Option<Json> {
-        let (mut reply, mut line) = (None, Vec::new());
+        let mut reply = None;
+        let mut line = Vec::new();
         while let Some(sent) = self.nodes.poll_transmit(self.now_us, 0, &mut line) {
+            let message: Json = serde_json::from_str(str::from_utf8(&line).unwrap()).unwrap();
             match sent {
-                Transmit::Reply => reply = Some(serde_json::from_str(str::from_utf8(&line).unwrap()).unwrap()),
-                Transmit::Gossip(_) => {
-                    let message: Json = serde_json::from_str(str::from_utf8(&line).unwrap()).unwrap();
-                    self.sent.push(Sent {
-                        at_ms: self.now_us / 1_000,
-                        to: message["dest"].as_str().unwrap().to_owned(),
-                        body: message["body"].clone(),
-                        bytes: line.len(),
-                    });
-                }
+                Transmit::Reply => reply = Some(message),
+                Transmit::Gossip(_) => self.sent.push(Sent {
+                    at_ms: self.now_us / 1_000,
+                    to: message["dest"].as_str().unwrap().to_owned(),
+                    body: message["body"].clone(),
+                    bytes: line.len(),
+                }),
             }
         }
         reply
@@ -199,9 +217,9 @@ impl One {
     }
 
     /// The frontier of a row.
-    pub(crate) fn frontier(&self, node: &str, life: u64) -> u64 {
+    pub(crate) fn frontier(&self, node: &str, epoch: u64) -> u64 {
         let causality = &self.node().replica().causality;
         let node = causality.members.find(node).unwrap();
-        causality.rows.find(node, life).map_or(0, |row| causality.rows.get(row).frontier)
+        causality.rows.find(node, epoch).map_or(0, |row| causality.rows.get(row).frontier)
     }
 }
