@@ -2,19 +2,23 @@
 
 use super::*;
 
+/// Deletes the counter `hits`, which all tests here use.
 fn reset(sim: &mut Sim, at: usize) {
     sim.execute(at, Operation::CounterDelete { name: "hits" }).unwrap();
 }
 
+/// The counter on each node.
 fn totals(sim: &Sim) -> Vec<Option<i128>> {
-    sim.nodes().map(|watched| watched.node.member().unwrap().counter("hits")).collect()
+    sim.members().map(|member| member.counter("hits")).collect()
 }
 
 #[test]
 fn a_reset_removes_all_it_saw_despite_concurrent_additions() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 1_000);
-        let (mut added, mut removed) = (0, 0);
+        let mut added = 0;
+        let mut removed = 0;
+
         for step in 1..=2_000 {
             sim.add(0, "hits", 1);
             added += 1;
@@ -24,11 +28,14 @@ fn a_reset_removes_all_it_saw_despite_concurrent_additions() {
             }
             sim.run_for_ms(10);
         }
+
         sim.fall_silent(60_000);
         assert_eq!(totals(&sim), [Some(added - removed); 3], "{strategy:?}");
+
         reset(&mut sim, 2);
         sim.fall_silent(60_000);
-        assert_eq!((totals(&sim), sim.used(0)), (vec![None; 3], 0), "{strategy:?}: a reset should free all slots");
+        assert_eq!(totals(&sim), [None; 3], "{strategy:?}");
+        assert_eq!(sim.used(0), 0, "{strategy:?}: a reset should free all slots");
     }
 }
 
@@ -38,12 +45,15 @@ fn only_partitioned_additions_survive_a_reset() {
         let mut sim = Sim::three(strategy, 100);
         sim.add(2, "hits", 1_000);
         sim.fall_silent(10_000);
+
         sim.partition(&[2]);
         reset(&mut sim, 0);
         sim.run_for_ms(60_000);
         sim.add(2, "hits", 1);
+
         sim.heal();
         sim.fall_silent(120_000);
+
         assert_eq!(totals(&sim), [Some(1); 3], "{strategy:?}");
     }
 }
@@ -53,9 +63,13 @@ fn a_reset_covers_additions_that_still_wait_for_the_disk() {
     let mut sim = Sim::three(Strategy::Rumor, 100);
     sim.add(0, "hits", 100);
     sim.run_for_ms(100);
-    (0..3).for_each(|_| sim.add(0, "hits", 10));
+
+    for _ in 0..3 {
+        sim.add(0, "hits", 10);
+    }
     reset(&mut sim, 0);
     sim.add(0, "hits", 1);
+
     sim.fall_silent(10_000);
     assert_eq!(totals(&sim), [Some(1); 3]);
 }
@@ -64,10 +78,14 @@ fn a_reset_covers_additions_that_still_wait_for_the_disk() {
 fn a_reset_works_in_a_full_store() {
     let mut sim = Sim::three(Strategy::Rumor, 4);
     sim.add(0, "hits", 5);
-    (0..3).for_each(|key| sim.put(0, key, None));
+    for key in 0..3 {
+        sim.put(0, key, None);
+    }
     sim.fall_silent(10_000);
+
     reset(&mut sim, 1);
     sim.fall_silent(10_000);
+
     assert_eq!(totals(&sim), [None; 3]);
 }
 
@@ -78,11 +96,14 @@ fn a_deleted_counter_does_not_return_with_an_old_disk() {
             sim.add(2, "hits", 1_000);
             sim.fall_silent(10_000);
             let old = sim.backup(2);
+
             reset(&mut sim, 0);
             sim.fall_silent(60_000);
+
             sim.restore(2, old);
             sim.add(2, "hits", 1);
             sim.fall_silent(60_000);
+
             assert_eq!(totals(&sim), [Some(1); 3], "{strategy:?}");
         }
     }
@@ -99,8 +120,8 @@ fn restarts_with_a_disk_add_no_counter_parts_and_no_set_entries() {
             sim.fall_silent(10_000);
         }
 
-        // The counter has one part, and the element has the entries of the last two epochs.
-        assert_eq!((totals(&sim), sim.used(0)), (vec![Some(10); 3], 1 + 2));
+        assert_eq!(totals(&sim), [Some(10); 3]);
+        assert_eq!(sim.used(0), 1 + 2, "one part of the counter, and the element of the last two epochs");
         assert!(sim.member(0).set_contains("days", "monday"));
     }
 }
@@ -108,15 +129,19 @@ fn restarts_with_a_disk_add_no_counter_parts_and_no_set_entries() {
 #[test]
 fn counters_beyond_the_cached_totals_subtract_their_offsets() {
     let mut sim = Sim::three(Strategy::Rumor, 5_000);
+    // These counters fill the cache of totals, so `hits` has to be summed from its entries.
     for number in 0..4_200 {
         sim.add(0, &format!("other {number}"), 1);
         sim.run_for_ms(1);
     }
+
     sim.add(0, "hits", 100);
     sim.add(1, "hits", 20);
     sim.fall_silent(30_000);
+
     reset(&mut sim, 2);
     sim.add(0, "hits", 3);
     sim.fall_silent(30_000);
+
     assert_eq!(totals(&sim), [Some(3); 3]);
 }

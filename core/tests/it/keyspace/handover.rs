@@ -7,7 +7,7 @@ use super::*;
 impl Sim {
     pub(super) fn start_leaving(&mut self, at: usize) {
         self.let_members_change();
-        self.with(at, |watched, now| watched.node.member_mut().unwrap().leave(now)).unwrap();
+        self.with_member(at, |member, now| member.leave(now)).unwrap();
     }
 
     /// Stops a leaving node as soon as it may exit.
@@ -17,42 +17,57 @@ impl Sim {
     }
 }
 
+/// How node 0 departs.
+#[derive(Clone, Copy, PartialEq)]
+enum Departure {
+    Leave,
+    DisklessShutdown,
+}
+
 /// `store` writes the key. Node 1 is cut off during the deletion, and `reconnect` ends that during the handover.
 fn the_key_stays_deleted(strategies: &[Strategy], store: fn(&mut Sim), reconnect: fn(&mut Sim)) {
-    for (strategy, seed) in strategies.iter().flat_map(|strategy| (0..8).map(move |seed| (*strategy, seed))) {
+    for (strategy, seed) in each_strategy_with(0..8).filter(|(strategy, _)| strategies.contains(strategy)) {
         println!("{strategy:?}, seed {seed}");
+        let departure = if seed < 4 { Departure::Leave } else { Departure::DisklessShutdown };
         let mut usual = options(strategy, 200);
-        usual.config.max_message_bytes = usual.min_message_bytes(&usual.limits.unwrap());
-        let (leaves, mut options) = (seed < 4, vec![usual; 3]);
-        options[0].config.durable = leaves;
+        usual.config.max_message_bytes = min_message_bytes(&usual);
+        let mut options = vec![usual; 3];
+        options[0].config.durable = departure == Departure::Leave;
         let delay = Delay::Uniform { least_us: 500, most_us: 60_000 };
-        let mut sim = Sim::start_with(options, Links { delay, ..LAN }, seed, false);
+        let mut sim = Sim::start(Setup { nodes: options, links: Links { delay, ..LAN }, seed, ..Setup::default() });
         sim.wait_for_switch();
+
         store(&mut sim);
         assert!(sim.has(0, 0));
+
+        // The later deletions overfill the store of 200 slots, which evicts the tombstone of key 0.
         sim.crash(2);
         sim.partition(&[1]);
         for key in [0].into_iter().chain(100..350) {
             sim.delete(0, key);
             sim.run_for_ms(20);
         }
-        if leaves {
+
+        if departure == Departure::Leave {
             sim.start_leaving(0);
         }
         // From now on, one peer is enough.
         sim.run_for_ms(6_000);
         reconnect(&mut sim);
-        if leaves {
+
+        if departure == Departure::Leave {
             sim.finish_leaving(0);
         } else {
             sim.run_until_true(60_000, "the data is handed over", |sim| {
-                sim.with(0, |watched, now| watched.node.member_mut().unwrap().is_handed_over(now, Instant::ZERO))
+                sim.with_member(0, |member, now| member.is_handed_over(now, Instant::ZERO))
             });
             sim.crash(0);
         }
+
         sim.restart(1);
         sim.restart(2);
         sim.run_for_ms(60_000);
+
         assert!(!sim.has(1, 0) && !sim.has(2, 0), "{}", sim.summary());
     }
 }
@@ -73,6 +88,7 @@ fn a_peer_resolves_its_holes_first() {
         sim.put(0, 0, None);
         sim.run_for_ms(10_000);
     };
+
     // After a restart, catching up no longer closes the holes of an interrupted transfer.
     let reconnect = |sim: &mut Sim| {
         sim.heal();
@@ -82,29 +98,30 @@ fn a_peer_resolves_its_holes_first() {
         sim.restart(1);
         sim.heal();
     };
+
     the_key_stays_deleted(&Strategy::ALL, store, reconnect);
 }
 
 #[test]
 fn a_peer_learns_of_a_deleted_dot_beyond_a_gap() {
     let store = |sim: &mut Sim| {
-        let has_gap =
-            |sim: &Sim| sim.member(0).replica().causality.rows.iter().any(|(_, it)| it.highest() > it.frontier);
         let mut attempt = 0;
         // One push is lost, and the next one has to arrive before the repair.
         sim.run_until_true(600_000, "the key is beyond a gap", |sim| {
             sim.heal();
             sim.delete(2, 0);
             sim.fall_silent(60_000);
+
             sim.partition(&[2]);
             attempt += 1;
             sim.put(2, 1, None);
             sim.run_for_ms(50 * attempt);
+
             sim.heal();
             sim.partition(&[1]);
             sim.put(2, 0, None);
             sim.run_until_true(60_000, "the key arrives", |sim| sim.has(0, 0));
-            has_gap(sim)
+            has_gap(sim.member(0))
         });
     };
     the_key_stays_deleted(&[Strategy::Rumor], store, |sim| sim.heal());
@@ -119,6 +136,7 @@ fn a_leave_completes_after_a_partition_at_any_moment() {
             println!("{strategy:?}, partition after {steps} events");
             let mut sim = Sim::three(strategy, 200);
             sim.fall_silent(60_000);
+
             sim.start_leaving(0);
             let until_us = sim.now_us() + 60_000_000;
             for _ in 0..steps {
@@ -127,6 +145,7 @@ fn a_leave_completes_after_a_partition_at_any_moment() {
             if sim.member(0).members().count() == 1 {
                 break;
             }
+
             sim.partition(&[0]);
             sim.run_for_ms(10_000);
             sim.heal();

@@ -4,7 +4,7 @@ use rumormill_core::storage::{LARGE_ENTRY_BYTES, LARGE_TEXT_BYTES, Limits};
 use rumormill_core::{Change, Operation, OperationErrorKind, Options, Strategy, UpdateError, Value};
 use rumormill_sim::Links;
 
-use super::{LAN, Sim, options};
+use super::{Form, LAN, Setup, Sim, min_message_bytes, options};
 
 fn large(strategy: Strategy) -> Options {
     let mut options = options(strategy, 1_000);
@@ -15,7 +15,7 @@ fn large(strategy: Strategy) -> Options {
 
 fn write(sim: &mut Sim, at: usize, key: &str, value: &str) -> Result<(), UpdateError> {
     let change = Change::Write { key: Value::Text(key), value: Value::Text(value) };
-    sim.with(at, |watched, now| watched.node.member_mut().unwrap().update(now, change).map(drop))
+    sim.with_member(at, |member, now| member.update(now, change).map(drop))
 }
 
 fn stores(sim: &Sim, at: usize, key: &str, value: &str) -> bool {
@@ -27,14 +27,16 @@ fn stores(sim: &Sim, at: usize, key: &str, value: &str) -> bool {
 fn the_largest_entry_arrives_despite_tiny_messages_and_loss() {
     // The escape makes the JSON form use the scratch buffers.
     let longest = "x".repeat(LARGE_TEXT_BYTES - 2) + "\n";
-    for (strategy, is_compact) in [(Strategy::Relay, true), (Strategy::Rumor, false)] {
+    for (strategy, form) in [(Strategy::Relay, Form::Compact), (Strategy::Rumor, Form::Json)] {
         let mut options = large(strategy);
-        let message_bytes = options.min_message_bytes(&options.limits.unwrap()) + 16;
+        let message_bytes = min_message_bytes(&options) + 16;
         options.config.max_message_bytes = message_bytes;
-        let mut sim = Sim::start_with(vec![options; 3], LAN, 1, is_compact);
+        let mut sim = Sim::start(Setup { nodes: vec![options; 3], form, ..Setup::default() });
         sim.wait_for_switch();
+
         *sim.links_mut() = Links { loss: 0.2, ..LAN };
         write(&mut sim, 1, &longest, &longest).unwrap();
+        // Small writes continue until the key and the value, 1.5 MiB each, have taken their space on all nodes.
         let mut keys = 0;
         while !(0..3).all(|at| sim.member(at).store().map.text_room() < 6 << 20) {
             assert!(keys < 300, "{strategy:?}: {}", sim.summary());
@@ -44,9 +46,11 @@ fn the_largest_entry_arrives_despite_tiny_messages_and_loss() {
         }
         sim.run_for_ms(100);
         sim.converge(60_000);
+
         sim.assert_keys(0..keys);
         assert!((0..3).all(|at| stores(&sim, at, &longest, &longest)));
-        assert!((LARGE_ENTRY_BYTES - 2..=LARGE_ENTRY_BYTES + message_bytes).contains(&sim.take_longest()));
+        let longest_message = sim.take_longest();
+        assert!((LARGE_ENTRY_BYTES - 2..=LARGE_ENTRY_BYTES + message_bytes).contains(&longest_message));
 
         sim.run_for_ms(1_000);
         sim.partition(&[2]);
@@ -59,11 +63,15 @@ fn the_largest_entry_arrives_despite_tiny_messages_and_loss() {
 fn only_an_entry_that_does_not_fit_makes_a_message_longer() {
     let mut options = large(Strategy::Relay);
     options.config.max_message_bytes = 4_000;
-    let mut sim = Sim::start_with(vec![options; 2], LAN, 1, true);
+    let mut sim = Sim::start(Setup { nodes: vec![options; 2], form: Form::Compact, ..Setup::default() });
     sim.wait_for_switch();
-    (0..100).for_each(|key| write(&mut sim, 0, &key.to_string(), &"x".repeat(1_500)).unwrap());
+
+    for key in 0..100 {
+        write(&mut sim, 0, &key.to_string(), &"x".repeat(1_500)).unwrap();
+    }
     sim.run_for_ms(100);
     sim.converge(60_000);
+
     assert_eq!(sim.member(1).store().map.len(), 100);
     assert!(sim.take_longest() <= 4_000);
 }
@@ -71,13 +79,18 @@ fn only_an_entry_that_does_not_fit_makes_a_message_longer() {
 #[test]
 fn a_lower_limit_for_clients_does_not_make_messages_too_long() {
     let mut options = options(Strategy::Relay, 1_000);
-    (options.feature_level, options.config.max_message_bytes) = (0, 6_000);
+    options.feature_level = 0;
+    options.config.max_message_bytes = 6_000;
     options.limits = options.limits.map(|limits| Limits { text_bytes: 2_000, ..limits });
-    let mut sim = Sim::start_with(vec![options; 2], LAN, 1, true);
-    sim.with(0, |watched, _| watched.node.member_mut().unwrap().limit_texts(8));
-    (0..20).for_each(|key| write(&mut sim, 0, &key.to_string(), &"x".repeat(1_700)).unwrap());
+    let mut sim = Sim::start(Setup { nodes: vec![options; 2], form: Form::Compact, ..Setup::default() });
+    sim.with_member(0, |member, _| member.limit_texts(8));
+
+    for key in 0..20 {
+        write(&mut sim, 0, &key.to_string(), &"x".repeat(1_700)).unwrap();
+    }
     sim.run_for_ms(100);
     sim.converge(60_000);
+
     assert_eq!(sim.member(1).store().map.len(), 20);
     assert!(sim.take_longest() <= 6_000);
 }
@@ -86,8 +99,9 @@ fn a_lower_limit_for_clients_does_not_make_messages_too_long() {
 fn clients_the_set_and_level_0_keep_the_configured_limit() {
     let mut members = vec![large(Strategy::Relay); 2];
     members[1].feature_level = 0;
-    let mut sim = Sim::start_with(members, LAN, 1, true);
+    let mut sim = Sim::start(Setup { nodes: members, form: Form::Compact, ..Setup::default() });
     sim.run_for_ms(5_000);
+
     let long = "x".repeat(97);
     assert_eq!(write(&mut sim, 0, "k", &long), Err(UpdateError::TooLong { max_bytes: 96 }));
 
@@ -95,14 +109,16 @@ fn clients_the_set_and_level_0_keep_the_configured_limit() {
     sim.restart(1);
     sim.wait_for_switch();
     write(&mut sim, 0, "k", &long).unwrap();
+
     let too_long = write(&mut sim, 0, "k", &"x".repeat(LARGE_TEXT_BYTES + 1));
     assert_eq!(too_long, Err(UpdateError::TooLong { max_bytes: LARGE_TEXT_BYTES }));
-    sim.with(0, |watched, now| {
-        let member = watched.node.member_mut().unwrap();
+
+    sim.with_member(0, |member, now| {
         member.limit_texts(usize::MAX);
         let refused = member.update(now, Change::Broadcast(Value::Text(&long)));
         assert_eq!(refused, Err(UpdateError::TooLong { max_bytes: 96 }));
     });
+
     let put = Operation::Put { key: Value::Int(1), value: Value::Text(&long), ttl_ms: None };
     assert_eq!(sim.execute(0, put).unwrap_err().kind(), OperationErrorKind::TooLong { max_bytes: 96 });
 }

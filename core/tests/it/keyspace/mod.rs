@@ -27,16 +27,28 @@ use rumormill_core::{
 };
 use rumormill_sim::{Cluster, Delay, Disk, Frame, Links, Machine, Seat};
 
-use crate::support::{Start, reseed};
+use crate::support::{Start, each_strategy_with, reseed};
 
 const LAN: Links = Links { delay: Delay::Uniform { least_us: 500, most_us: 3_000 }, ..crate::support::CALM };
 const DAY_US: i64 = 86_400_000_000;
+
+/// How a node encodes its messages to peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    Json,
+    Compact,
+}
+
+impl Form {
+    const ALL: [Self; 2] = [Self::Json, Self::Compact];
+}
 
 /// A node, and the keys that its events have reported.
 #[derive(Debug)]
 struct Watched {
     node: Node<Heap>,
-    is_compact: bool,
+    form: Form,
+    /// The integer keys and values, as the events have reported them.
     mirror: BTreeMap<i64, i64>,
     has_recovered: bool,
 }
@@ -45,11 +57,16 @@ fn int(value: Value<'_>) -> Option<i64> {
     if let Value::Int(int) = value { Some(int) } else { None }
 }
 
+/// The integer keys and values that a member stores.
 fn keys_of(member: &Member<Heap>) -> BTreeMap<i64, i64> {
     member.store().map.iter().filter_map(|(key, value, _)| int(key).zip(int(value))).collect()
 }
 
 impl Watched {
+    fn new(node: Node<Heap>, form: Form) -> Self {
+        Self { node, form, mirror: BTreeMap::new(), has_recovered: false }
+    }
+
     fn follow_events(&mut self) {
         while let Some(event) = self.node.poll_event() {
             match event {
@@ -77,11 +94,14 @@ impl Machine for Watched {
 
     fn poll_transmit(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit> {
         self.follow_events();
-        if !self.is_compact || self.node.next_peer().is_none() {
+        if self.form == Form::Json || self.node.next_peer().is_none() {
             return Machine::poll_transmit(&mut self.node, now, line);
         }
-        let (mut message, max) = (Vec::new(), self.node.config().max_message_bytes - 16);
-        let to = self.node.poll_compact(now, max, &mut message).unwrap();
+
+        // 16 bytes are left for the frame around the message.
+        let mut message = Vec::new();
+        let max_bytes = self.node.config().max_message_bytes - 16;
+        let to = self.node.poll_compact(now, max_bytes, &mut message).unwrap();
         let member = self.node.member()?;
         Frame::put(member.id(member.me()), &message, line);
         to.map(Transmit::Gossip)
@@ -105,9 +125,13 @@ impl Machine for Watched {
 
     fn recover(&mut self, now: Now, batches: &mut dyn Iterator<Item = (u64, &[u8])>) -> Result<(), RecoveryError> {
         Machine::recover(&mut self.node, now, batches)?;
-        // The simulator calls this after every line.
-        if let Some(member) = self.node.member().filter(|_| !self.has_recovered) {
-            (self.mirror, self.has_recovered) = (keys_of(member), true);
+
+        // The simulator calls this after every line, and only the recovered keys come without events.
+        if !self.has_recovered
+            && let Some(member) = self.node.member()
+        {
+            self.mirror = keys_of(member);
+            self.has_recovered = true;
         }
         Ok(())
     }
@@ -131,7 +155,9 @@ impl Machine for Watched {
     fn summary(&self) -> String {
         let member = self.node.member().unwrap();
         let map = &member.store().map;
-        let (level, tombstones, hidden) = (member.feature_level(), map.tombstones(), map.hidden());
+        let level = member.feature_level();
+        let tombstones = map.tombstones();
+        let hidden = map.hidden();
         let stats = member.deletion_stats();
         format!("{}, level {level}, {tombstones} tombstones, {hidden} hidden, {stats:?}", self.node.summary())
     }
@@ -141,33 +167,74 @@ impl Machine for Watched {
 fn options(strategy: Strategy, keys: usize) -> Options {
     let mut options = Options::new(Config { strategy, durable: true, events: true, ..Config::default() });
     let small = crate::support::limits(8);
-    let (staged_bytes, held_replies, store_text_bytes) = (1 << 20, 64, 1 << 14 | (keys * 64));
     options.limits = Some(Limits {
         keys,
         text_bytes: 96,
         events: Heap::LIMITS.events,
-        staged_bytes,
-        held_replies,
-        store_text_bytes,
+        staged_bytes: 1 << 20,
+        held_replies: 64,
+        store_text_bytes: 1 << 14 | (keys * 64),
         ..small
     });
-    (options.feature_level, options.adaptive_interval) = (FEATURE_LEVEL_MAX, true);
+    options.feature_level = FEATURE_LEVEL_MAX;
+    options.adaptive_interval = true;
     options
+}
+
+/// The smallest `max_message_bytes` that a node with these options accepts.
+fn min_message_bytes(options: &Options) -> usize {
+    options.min_message_bytes(&options.limits.unwrap())
+}
+
+/// An empty disk on which a write takes 2 ms.
+fn empty_disk(seed: u64) -> Disk {
+    Disk::new(2_000, reseed(seed))
+}
+
+/// Whether a member has applied a dot that lies beyond a gap in its row.
+fn has_gap(member: &Member<Heap>) -> bool {
+    member.replica().causality.rows.iter().any(|(_, row)| row.highest() > row.frontier)
+}
+
+/// Whether a member agrees with its peers, and keeps no tombstone, hidden entry or hole.
+fn is_clean(member: &Member<Heap>) -> bool {
+    let map = &member.store().map;
+    member.is_settled() && map.tombstones() + map.hidden() == 0 && member.deletion_stats().holes == 0
 }
 
 /// A node whose `init` lists only the node itself.
 fn node_alone(seat: &Seat<'_>, mut options: Options) -> Node<Heap> {
     options.config = seat.config(options.config);
-    let (mut node, id) = (Node::with_options(options).unwrap(), seat.id);
+    let mut node = Node::with_options(options).unwrap();
+    let id = seat.id;
+
     let body = format!(r#"{{"type":"init","msg_id":1,"node_id":"{id}","node_ids":["{id}"]}}"#);
     node.handle_line(seat.now, format!(r#"{{"src":"c0","dest":"{id}","body":{body}}}"#).as_bytes()).unwrap();
     node
 }
 
+/// The nodes and the network of a new [`Sim`].
+struct Setup {
+    /// The options of each node.
+    nodes: Vec<Options>,
+    links: Links,
+    seed: u64,
+    form: Form,
+    start: Start,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self { nodes: Vec::new(), links: LAN, seed: 1, form: Form::Json, start: Start::Listed }
+    }
+}
+
+/// A cluster of [`Watched`] nodes. It dereferences to the simulator's [`Cluster`].
 struct Sim {
     cluster: Cluster<Watched>,
+    /// The options with which each node starts next.
     options: Vec<Options>,
-    is_compact: bool,
+    form: Form,
     start: Start,
     /// Applies to a node from its next start on.
     budget: Option<StoreBudget>,
@@ -190,7 +257,7 @@ impl DerefMut for Sim {
 impl Sim {
     /// Three nodes that have switched to the highest level.
     fn three(strategy: Strategy, keys: usize) -> Self {
-        let mut sim = Self::start_with(vec![options(strategy, keys); 3], LAN, 1, false);
+        let mut sim = Self::start(Setup { nodes: vec![options(strategy, keys); 3], ..Setup::default() });
         sim.wait_for_switch();
         sim
     }
@@ -199,25 +266,24 @@ impl Sim {
     fn three_of_each_start(strategy: Strategy, keys: usize) -> impl Iterator<Item = Self> {
         Start::ALL.into_iter().map(move |start| {
             println!("{strategy:?}, {start:?}");
-            let mut sim = Self::start_as(start, vec![options(strategy, keys); 3], LAN, 1, false);
+            let mut sim = Self::start(Setup { nodes: vec![options(strategy, keys); 3], start, ..Setup::default() });
             sim.wait_for_switch();
             sim
         })
     }
 
-    fn start_with(options: Vec<Options>, links: Links, seed: u64, is_compact: bool) -> Self {
-        Self::start_as(Start::Listed, options, links, seed, is_compact)
-    }
-
-    fn start_as(start: Start, options: Vec<Options>, links: Links, seed: u64, is_compact: bool) -> Self {
-        let cluster = Cluster::vacant((0..options.len()).map(|at| format!("n{at}")), links, reseed(seed));
-        let mut sim = Self { cluster, options, is_compact, start, budget: None };
+    /// Starts all nodes, the durable ones with empty disks, and waits until they know each other.
+    fn start(Setup { nodes, links, seed, form, start }: Setup) -> Self {
+        let cluster = Cluster::vacant((0..nodes.len()).map(|at| format!("n{at}")), links, reseed(seed));
+        let mut sim = Self { cluster, options: nodes, form, start, budget: None };
         if start == Start::Alone {
             sim.let_members_change();
         }
+
         for at in 0..sim.len() {
-            sim.restore(at, Disk::new(2_000, reseed(seed ^ at as u64)));
+            sim.restore(at, empty_disk(seed ^ at as u64));
         }
+
         if start == Start::Alone {
             let has_joined = |sim: &Self, at| sim.member(at).members().count() == sim.len();
             sim.run_until_true(60_000, "all have joined", |sim| (0..sim.len()).all(|at| has_joined(sim, at)));
@@ -225,6 +291,7 @@ impl Sim {
         sim
     }
 
+    /// Runs until all nodes use the highest level that they all allow, and then for another second.
     fn wait_for_switch(&mut self) {
         let level = self.options.iter().map(|options| options.feature_level).min().unwrap();
         self.run_until_true(60_000, "all switch", |sim| {
@@ -235,22 +302,22 @@ impl Sim {
 
     /// Starts a node from its disk. A node that was running is killed.
     fn restart(&mut self, at: usize) {
-        let (options, is_compact, start) = (self.options[at], self.is_compact, self.start);
+        let options = self.options[at];
         self.cluster.crash(at);
-        self.cluster.start(at, |seat| Watched {
-            node: match start {
+        self.cluster.start(at, |seat| {
+            let node = match self.start {
                 Start::Listed => seat.node_with_options(options),
                 Start::Alone => node_alone(&seat, options),
-            },
-            is_compact,
-            mirror: BTreeMap::new(),
-            has_recovered: false,
+            };
+            Watched::new(node, self.form)
         });
+
         if let Some(budget) = self.budget {
-            self.with(at, |watched, _| watched.node.member_mut().unwrap().set_store_budget(budget));
+            self.with_member(at, |member, _| member.set_store_budget(budget));
         }
+
         // A Maelstrom node stays silent until its first request.
-        self.with(at, |watched, now| watched.node.member_mut().unwrap().read_key(now, Value::Int(0)).is_ok());
+        self.with_member(at, |member, now| _ = member.read_key(now, Value::Int(0)));
         self.admit_if_alone(at);
     }
 
@@ -262,14 +329,18 @@ impl Sim {
 
     /// Lets the first other running node admit a node that knows no members.
     fn admit(&mut self, at: usize) {
-        let (id, incarnation) = (self.ids()[at].clone(), self.member(at).incarnation());
-        let names = self.nodes().filter_map(|it| it.node.member()).map(|it| it.id(it.me()));
-        let seed = names.filter(|name| *name != id).find_map(|name| self.ids().iter().position(|it| it == name));
-        if let Some(seed) = seed {
-            self.with(seed, |it, now| it.node.member_mut().unwrap().admit_session(now, &id, incarnation)).unwrap();
+        let id = self.ids()[at].clone();
+        let incarnation = self.member(at).incarnation();
+        let running = self.members().map(|member| member.id(member.me()));
+        let first_other =
+            running.filter(|name| *name != id).find_map(|name| self.ids().iter().position(|id| id == name));
+
+        if let Some(seed) = first_other {
+            self.with_member(seed, |member, now| member.admit_session(now, &id, incarnation)).unwrap();
         }
     }
 
+    /// Replaces a node's disk, if it is durable, and starts the node again.
     fn restore(&mut self, at: usize, disk: Disk) {
         if self.options[at].config.durable {
             self.set_disk(at, disk);
@@ -277,6 +348,7 @@ impl Sim {
         self.restart(at);
     }
 
+    /// A copy of a node's disk, as a power failure would leave it.
     fn backup(&mut self, at: usize) -> Disk {
         let mut copy = None;
         self.with_disk(at, |disk| copy = Some(disk.clone()));
@@ -289,10 +361,26 @@ impl Sim {
         self.node(at).node.member().unwrap()
     }
 
-    fn execute(&mut self, at: usize, operation: Operation<'_>) -> Result<(), OperationError> {
-        self.with(at, |watched, now| watched.node.member_mut().unwrap().execute(now, operation).map(drop))
+    /// The running and suspended nodes.
+    fn members(&self) -> impl Iterator<Item = &Member<Heap>> {
+        self.nodes().map(|watched| watched.node.member().unwrap())
     }
 
+    /// Calls `change` on a node, and sends the resulting messages.
+    fn with_member<R>(&mut self, at: usize, change: impl FnOnce(&mut Member<Heap>, Now) -> R) -> R {
+        self.with(at, |watched, now| change(watched.node.member_mut().unwrap(), now))
+    }
+
+    /// Starts a checkpoint, which replaces the node's log.
+    fn compact_log(&mut self, at: usize) {
+        self.with_member(at, |node, _| node.compact_log());
+    }
+
+    fn execute(&mut self, at: usize, operation: Operation<'_>) -> Result<(), OperationError> {
+        self.with_member(at, |member, now| member.execute(now, operation).map(drop))
+    }
+
+    /// Writes an integer key, with the key as its value.
     fn put(&mut self, at: usize, key: i64, ttl_ms: Option<u64>) {
         self.execute(at, Operation::Put { key: Value::Int(key), value: Value::Int(key), ttl_ms }).unwrap();
     }
@@ -321,7 +409,7 @@ impl Sim {
         peer.is_some_and(|peer| member.has_caught_up_with(peer) || member.standing(peer, Instant::ZERO).agrees)
     }
 
-    /// Returns the milliseconds until the condition was true.
+    /// Runs until `is_true`, which is called every 5 ms and may apply load. Returns the milliseconds that took.
     fn run_until_true(&mut self, within_ms: u64, what: &str, mut is_true: impl FnMut(&mut Self) -> bool) -> u64 {
         let start_us = self.now_us();
         while !is_true(self) {

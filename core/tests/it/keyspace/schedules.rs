@@ -19,6 +19,21 @@ pub(super) enum State {
     Down,
 }
 
+/// How a node comes to lose its disk.
+#[derive(Clone, Copy, PartialEq)]
+enum DiskLoss {
+    WithoutNotice,
+    AfterLeave,
+}
+
+/// The model of a counter.
+#[derive(Clone, Copy, Default)]
+struct Counter {
+    additions: u32,
+    /// The bits of the additions that no reset has seen.
+    bits: i128,
+}
+
 pub(super) struct Run {
     pub(super) sim: Sim,
     pub(super) rng: Rng,
@@ -29,18 +44,20 @@ pub(super) struct Run {
     is_tight: bool,
     /// No node was suspended or had a wrong clock, either of which can delay expiry.
     pub(super) is_punctual: bool,
-    /// A node leaves the cluster before it loses its disk.
-    leaves: bool,
+    disk_loss: DiskLoss,
+    /// The keys that must exist in the end, with their values.
     live: BTreeMap<i64, i64>,
+    /// The last value that was written. A new key equals its first value.
     next: i64,
-    /// Per counter: how many additions were made, and the bits of those that no reset has seen.
-    counters: [(u32, i128); COUNTERS.len()],
+    counters: [Counter; COUNTERS.len()],
 }
 
 impl Run {
     pub(super) fn new(seed: u64, strategy: Strategy, level: u8, tight_per_mille: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let (nodes, is_tight) = (2 + rng.below(4) as usize, rng.chance(tight_per_mille));
+        let nodes = 2 + rng.below(4) as usize;
+        let is_tight = rng.chance(tight_per_mille);
+
         let mut options = options(strategy, if is_tight { 48 } else { 4_000 });
         let mut limits = options.limits.unwrap();
         if rng.chance(300) {
@@ -50,18 +67,32 @@ impl Run {
         if rng.chance(400) {
             options.config.max_message_bytes = options.min_message_bytes(&limits) + 300;
         }
-        (options.limits, options.feature_level) = (Some(limits), level);
-        let delay = Delay::Uniform { least_us: 500, most_us: [3_000, 60_000][rng.below(2) as usize] };
-        let links = Links { delay, loss: [0.0, 0.1][rng.below(2) as usize], duplicates: 0.05, ..LAN };
+        options.limits = Some(limits);
+        options.feature_level = level;
+
+        let delay = Delay::Uniform { least_us: 500, most_us: rng.pick(&[3_000, 60_000]) };
+        let links = Links { delay, loss: rng.pick(&[0.0, 0.1]), duplicates: 0.05, ..LAN };
+        let form = if rng.chance(500) { Form::Compact } else { Form::Json };
         // The feature level follows the two low bits of the seed.
         let start = Start::ALL[seed as usize / 4 % 2];
-        let mut sim = Sim::start_as(start, vec![options; nodes], links, seed, rng.chance(500));
+        let mut sim = Sim::start(Setup { nodes: vec![options; nodes], links, seed, form, start });
         sim.wait_for_switch();
-        let (states, backups) = (vec![State::Running; nodes], vec![None; nodes]);
-        let (live, counters) = Default::default();
-        Self { sim, rng, states, backups, is_tight, is_punctual: true, leaves: false, live, next: 0, counters }
+
+        Self {
+            sim,
+            rng,
+            states: vec![State::Running; nodes],
+            backups: vec![None; nodes],
+            is_tight,
+            is_punctual: true,
+            disk_loss: DiskLoss::WithoutNotice,
+            live: BTreeMap::new(),
+            next: 0,
+            counters: Default::default(),
+        }
     }
 
+    /// A random node in this state.
     pub(super) fn pick(&mut self, state: State) -> Option<usize> {
         let nodes: Vec<usize> = (0..self.states.len()).filter(|at| self.states[*at] == state).collect();
         nodes.get(self.rng.below(nodes.len().max(1) as u64) as usize).copied()
@@ -78,38 +109,51 @@ impl Run {
     fn put(&mut self, at: usize, key: i64, ttl_ms: Option<u64>) {
         self.next += 1;
         let value = self.next;
-        if self.execute(at, Operation::Put { key: Value::Int(key), value: Value::Int(value), ttl_ms }) {
+        let is_accepted = self.execute(at, Operation::Put { key: Value::Int(key), value: Value::Int(value), ttl_ms });
+        if !is_accepted {
+            return;
+        }
+
+        if ttl_ms == Some(SHORT_TTL_MS) {
+            self.live.remove(&key);
+        } else {
             self.live.insert(key, value);
-            self.live.retain(|other, _| *other != key || ttl_ms != Some(SHORT_TTL_MS));
         }
     }
 
+    /// Runs a random operation on a random node.
     fn client(&mut self) {
         let Some(at) = self.pick(State::Running) else { return };
         let shown = keys_of(self.sim.member(at));
         let known: Vec<i64> =
             self.live.iter().filter(|(key, value)| shown.get(key) == Some(value)).map(|(key, _)| *key).collect();
         let known = known.get(self.rng.below(known.len().max(1) as u64) as usize).copied();
-        let ttl_ms = [None, None, Some(LONG_TTL_MS), Some(SHORT_TTL_MS)][self.rng.below(4) as usize];
+        let ttl_ms = self.rng.pick(&[None, None, Some(LONG_TTL_MS), Some(SHORT_TTL_MS)]);
         let which = self.rng.below(COUNTERS.len() as u64) as usize;
-        let (name, (count, bits)) = (COUNTERS[which], self.counters[which]);
+        let name = COUNTERS[which];
+        let Counter { additions, bits } = self.counters[which];
+
         match (self.rng.below(10), known) {
             (0..3, _) if self.live.len() < LIVE_KEYS_MAX => self.put(at, self.next + 1, ttl_ms),
             (3, Some(key)) => self.put(at, key, ttl_ms),
             (4 | 5, Some(key)) => {
-                if self.execute(at, Operation::Delete { key: Value::Int(key) }) {
+                let is_accepted = self.execute(at, Operation::Delete { key: Value::Int(key) });
+                if is_accepted {
                     self.live.remove(&key);
                 }
             }
-            (6, _) if !self.is_tight && count < 62 => {
-                self.execute(at, Operation::CounterAdd { name, delta: 1 << count });
-                self.counters[which] = (count + 1, bits | 1 << count);
+            // The next bit has to fit into a positive `i64`.
+            (6, _) if !self.is_tight && additions < 62 => {
+                self.execute(at, Operation::CounterAdd { name, delta: 1 << additions });
+                self.counters[which] = Counter { additions: additions + 1, bits: bits | 1 << additions };
             }
             (7, _) if !self.is_tight && self.rng.chance(300) => {
-                self.counters[which].1 &= !self.sim.member(at).counter(name).unwrap_or(0);
+                let seen_bits = self.sim.member(at).counter(name).unwrap_or(0);
+                self.counters[which].bits &= !seen_bits;
                 self.execute(at, Operation::CounterDelete { name });
             }
-            (8, _) => drop(self.execute(at, Operation::Delete { key: Value::Int(-self.next) })),
+            // Negative keys are never written, so this only leaves a tombstone.
+            (8, _) => _ = self.execute(at, Operation::Delete { key: Value::Int(-self.next) }),
             _ => self.put(at, self.next + 1, Some(SHORT_TTL_MS)),
         }
     }
@@ -125,10 +169,10 @@ impl Run {
         let peer = self.sim.member(at).replica().causality.members.find(&self.sim.ids()[peer]).unwrap();
         let mut starts = true;
         self.sim.run_until_true(600_000, "the peer has answered for the holes", |sim| {
-            sim.with(at, |watched, now| {
-                let member = watched.node.member_mut().unwrap();
-                member.repair_from(now, peer, std::mem::take(&mut starts)) && !member.is_waiting_for_disk()
-            })
+            let is_done = sim
+                .with_member(at, |member, now| member.repair_from(now, peer, starts) && !member.is_waiting_for_disk());
+            starts = false;
+            is_done
         });
     }
 
@@ -136,41 +180,50 @@ impl Run {
     fn replace_after_leave(&mut self, at: usize, other: usize) {
         self.sim.start_leaving(at);
         self.sim.finish_leaving(at);
+
         self.backups[at] = None;
         self.sim.restore(at, Disk::new(2_000, self.rng.next()));
-        let (id, incarnation) = (self.sim.ids()[at].clone(), self.sim.member(at).incarnation());
-        self.sim.with(other, |it, now| it.node.member_mut().unwrap().admit_session(now, &id, incarnation)).unwrap();
+
+        let id = self.sim.ids()[at].clone();
+        let incarnation = self.sim.member(at).incarnation();
+        self.sim.with_member(other, |member, now| member.admit_session(now, &id, incarnation)).unwrap();
         self.sim.run_until_true(600_000, "the node has rejoined", |sim| sim.is_ready(at, other));
+
         self.partition();
     }
 
     /// Replaces a node's disk by an old or an empty one, once another node has everything that it stores.
     fn lose_disk(&mut self, at: usize) {
         let Some(other) = self.pick(State::Running).filter(|other| *other != at) else { return };
+
         self.sim.heal();
         self.sim.run_for_ms(2 * SHORT_TTL_MS);
         self.sim.run_until_true(600_000, "two nodes agree", |sim| {
             let is_saved = !sim.member(other).is_waiting_for_disk();
             sim.member(at).digest() == sim.member(other).digest() && is_saved
         });
-        if self.leaves {
+
+        if self.disk_loss == DiskLoss::AfterLeave {
             return self.replace_after_leave(at, other);
         }
+
         // Equal digests do not show whether the other node has only a hole where this one knows of a deletion.
         if self.sim.member(other).deletion_stats().holes > 0 {
             self.resolve_holes(other, at);
         }
+
         // A digest does not cover dots behind a gap. If such a dot was deleted and its tombstone evicted, this disk is
         // the only record of the deletion.
-        let rows = &self.sim.member(at).replica().causality.rows;
-        if self.is_tight && rows.iter().any(|(_, row)| row.highest() > row.frontier) {
+        if self.is_tight && has_gap(self.sim.member(at)) {
             return;
         }
+
         self.partition();
         let disk = self.backups[at].clone().unwrap_or_else(|| Disk::new(2_000, self.rng.next()));
         self.sim.restore(at, disk);
     }
 
+    /// Starts or ends a random fault.
     pub(super) fn fault(&mut self) {
         let running = self.pick(State::Running);
         match (self.rng.below(11), running) {
@@ -181,19 +234,23 @@ impl Run {
             (1, Some(at)) => self.sim.restart(at),
             (2, Some(at)) => {
                 self.sim.pause(at);
-                (self.states[at], self.is_punctual) = (State::Suspended, false);
+                self.states[at] = State::Suspended;
+                self.is_punctual = false;
             }
             (3, Some(at)) => self.backups[at] = Some(self.sim.backup(at)),
             (4, Some(at)) => self.lose_disk(at),
             (5, _) if !self.is_tight => {
-                self.sim.set_clock(0, Some([-DAY_US, 0, DAY_US][self.rng.below(3) as usize]));
+                let ahead_us = self.rng.pick(&[-DAY_US, 0, DAY_US]);
+                self.sim.set_clock(0, Some(ahead_us));
                 self.is_punctual = false;
             }
             (6 | 7, _) => self.partition(),
             (8, _) => self.sim.heal(),
             _ => {
-                let state = [State::Down, State::Suspended][self.rng.below(2) as usize];
-                self.pick(state).into_iter().for_each(|at| self.revive(at));
+                let state = self.rng.pick(&[State::Down, State::Suspended]);
+                if let Some(at) = self.pick(state) {
+                    self.revive(at);
+                }
             }
         }
     }
@@ -210,7 +267,9 @@ impl Run {
     pub(super) fn converge(&mut self) {
         self.sim.heal();
         self.sim.links_mut().loss = 0.0;
-        (0..self.states.len()).for_each(|at| self.revive(at));
+        for at in 0..self.states.len() {
+            self.revive(at);
+        }
 
         // A member that is admitted again gets one message, which a fault may have dropped. The service repeats its
         // request until it has joined.
@@ -220,56 +279,68 @@ impl Run {
 
         self.sim.run_until_true(600_000, "all converge and free what is dead", |sim| {
             sim.run_for_ms(500);
-            (0..sim.len()).all(|at| {
-                let (map, holes) = (&sim.member(at).store().map, sim.member(at).deletion_stats().holes);
-                sim.member(at).is_settled() && map.tombstones() + map.hidden() == 0 && holes == 0
-            })
+            (0..sim.len()).all(|at| is_clean(sim.member(at)))
         });
     }
 
     fn finish(mut self) {
         self.converge();
         self.sim.run_for_ms(10_000);
+
         self.sim.assert_keys(self.live.keys().copied());
         for at in 0..self.states.len() {
             let member = self.sim.member(at);
             assert_eq!(keys_of(member), self.live);
-            assert_eq!(COUNTERS.map(|name| member.counter(name).unwrap_or(0)), self.counters.map(|(_, bits)| bits));
+            assert_eq!(
+                COUNTERS.map(|name| member.counter(name).unwrap_or(0)),
+                self.counters.map(|counter| counter.bits)
+            );
             assert_eq!(member.stats().impostors, 0, "no dot should be reused");
         }
     }
 }
 
-fn run(seed: u64, strategy: Strategy, leaves: bool) {
-    let mut run = Run { leaves, ..Run::new(seed, strategy, if seed % 4 == 3 { 1 } else { 2 }, 600) };
+fn run(seed: u64, strategy: Strategy, disk_loss: DiskLoss) {
+    let level = if seed % 4 == 3 { 1 } else { 2 };
+    let tight_per_mille = 600;
+    let mut run = Run { disk_loss, ..Run::new(seed, strategy, level, tight_per_mille) };
+
     for _ in 0..16 {
         run.fault();
-        let pause_ms = [20, 100, 600][run.rng.below(3) as usize];
+        let pause_ms = run.rng.pick(&[20, 100, 600]);
         for _ in 0..run.rng.below(40) {
             run.client();
             let ms = run.rng.below(pause_ms);
             run.sim.run_for_ms(ms);
         }
     }
+
     run.finish();
 }
 
 /// Runs each seed with each strategy.
 pub(super) fn run_seeds(count: u64, run: fn(u64, Strategy)) {
-    let runs = seeds(count).flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy)));
-    let failed: Vec<_> =
-        runs.filter(|(seed, strategy)| std::panic::catch_unwind(|| run(*seed, *strategy)).is_err()).collect();
+    let mut failed = Vec::new();
+    for seed in seeds(count) {
+        for strategy in Strategy::ALL {
+            let outcome = std::panic::catch_unwind(|| run(seed, strategy));
+            if outcome.is_err() {
+                failed.push((seed, strategy));
+            }
+        }
+    }
+
     assert!(failed.is_empty(), "failing seeds: {failed:?}");
 }
 
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn no_acknowledged_write_is_lost_and_no_deletion_is_undone() {
-    run_seeds(sample(30), |seed, strategy| run(seed, strategy, false));
+    run_seeds(sample(30), |seed, strategy| run(seed, strategy, DiskLoss::WithoutNotice));
 }
 
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_clean_leave_loses_no_write_and_undoes_no_deletion() {
-    run_seeds(10, |seed, strategy| run(seed, strategy, true));
+    run_seeds(10, |seed, strategy| run(seed, strategy, DiskLoss::AfterLeave));
 }

@@ -15,10 +15,9 @@ fn restart_beside(sim: &mut Sim, peer: usize, incarnation: u64) {
 
     let options = sim.options[WRITER];
     sim.crash(WRITER);
-    sim.start(WRITER, |mut seat| {
+    sim.cluster.start(WRITER, |mut seat| {
         seat.life = incarnation;
-        let node = seat.node_with_options(options);
-        Watched { node, is_compact: false, mirror: BTreeMap::new(), has_recovered: false }
+        Watched::new(seat.node_with_options(options), Form::Json)
     });
 
     let element = format!("incarnation {incarnation}");
@@ -38,7 +37,7 @@ fn writes_outdated_row(sim: &Sim) -> bool {
 fn a_node_that_waits_for_a_higher_incarnation_keeps_its_additions() {
     let mut diskless = options(Strategy::Rumor, 1_000);
     diskless.config.durable = false;
-    let mut sim = Sim::start_with(vec![diskless; 3], LAN, 1, false);
+    let mut sim = Sim::start(Setup { nodes: vec![diskless; 3], ..Setup::default() });
     sim.wait_for_switch();
 
     // Each peer knows another incarnation. The writer moves above the first immediately, and then has to pause.

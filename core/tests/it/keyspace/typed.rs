@@ -24,18 +24,24 @@ fn text(bytes: Bytes<'_>) -> String {
 
 /// `2:name` is a key of database 2.
 fn key(name: &str) -> Key<'_> {
-    name.split_once(':')
-        .map_or(Key::new(0, name.as_bytes()), |(database, name)| Key::new(database.parse().unwrap(), name.as_bytes()))
+    match name.split_once(':') {
+        Some((database, name)) => Key::new(database.parse().unwrap(), name.as_bytes()),
+        None => Key::new(0, name.as_bytes()),
+    }
 }
 
-/// A key as `value`, `{field=value}`, `[member]` or `<member=score>`, followed by ` expires` if it has a deadline. `-` if it is missing.
+/// A key as `value`, `{field=value}`, `[member]` or `<member=score>`, followed by ` expires` if it has a deadline. `-`
+/// if it is missing.
 fn show(view: &View<'_, Heap>, name: &str) -> String {
     let key = key(name);
     let Some(found) = view.get(&key) else { return "-".into() };
+
+    // Every way to read the fields must give the same result.
     let mut fields: Vec<_> = found.fields().into_iter().map(|(name, value)| (text(name), text(value))).collect();
     fields.sort();
     assert_eq!(found.len(), fields.len());
     assert!(fields.iter().all(|(name, value)| found.field(name.as_bytes()).map(text).as_ref() == Some(value)));
+
     let join = |show: fn(&(String, String)) -> String| fields.iter().map(show).collect::<Vec<_>>().join(",");
     let value = match found.kind() {
         Kind::Hash => format!("{{{}}}", join(|(name, value)| format!("{name}={value}"))),
@@ -49,12 +55,14 @@ fn show(view: &View<'_, Heap>, name: &str) -> String {
 /// Runs one command and returns its reply. TTLs are milliseconds.
 fn command(transaction: &mut Transaction<'_, Heap>, line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let (key, now_ms) = (key(words[1]), transaction.now_ms());
+    let key = key(words[1]);
+    let now_ms = transaction.now_ms();
     let deadline = |at: usize| words.get(at).map(|ms| now_ms + ms.parse::<u64>().unwrap());
     let rest = || words[2..].iter().map(|word| word.as_bytes());
     let decimal = |at: usize| Decimal::parse(words[at].as_bytes()).unwrap();
     let score = |at: usize| words[at].parse::<f64>().unwrap();
     let name = words.get(2).map_or(&[][..], |name| name.as_bytes());
+
     match words[0] {
         "get" => show(&transaction.view(), words[1]),
         "ttl" => format!("{:?}", transaction.get(&key).and_then(|found| found.remaining_ms())),
@@ -81,12 +89,14 @@ fn command(transaction: &mut Transaction<'_, Heap>, line: &str) -> String {
         "zcard" => format!("{:?}", transaction.count_members(&key, Kind::SortedSet)),
         // Removes the members up to a score.
         "ztrim" => {
-            let (ranking, mut names) = (transaction.ranking(&key, Kind::SortedSet).unwrap(), Vec::new());
+            let ranking = transaction.ranking(&key, Kind::SortedSet).unwrap();
+            let mut names = Vec::new();
             ranking.for_each(0..ranking.count_up_to(score(2)), |name, _| names.push(name.to_vec()));
             format!("{:?}", transaction.remove(&key, Kind::SortedSet, names.iter().map(Vec::as_slice)))
         }
         "draft" => {
-            let (id, fields) = (words.get(3).map(|id| id.parse().unwrap()), [(name, &b"new"[..])].into_iter());
+            let id = words.get(3).map(|id| id.parse().unwrap());
+            let fields = [(name, &b"new"[..])].into_iter();
             transaction.write_draft(&key, (Kind::Hash, id), fields).unwrap().unwrap_or(0).to_string()
         }
         "publish" => {
@@ -101,8 +111,7 @@ fn command(transaction: &mut Transaction<'_, Heap>, line: &str) -> String {
 impl Sim {
     /// Runs commands that are separated by `&` in one transaction, and returns their replies.
     fn try_run(&mut self, at: usize, lines: &str) -> Result<Vec<String>, OperationError> {
-        self.with(at, |watched, now| {
-            let member = watched.node.member_mut().unwrap();
+        self.with_member(at, |member, now| {
             assert!(member.require_level_1(now));
             let (replies, receipt) =
                 member.transact(now, |transaction| lines.split('&').map(|line| command(transaction, line)).collect());
@@ -112,8 +121,11 @@ impl Sim {
 
     /// Runs transactions that are separated by `;`, without waiting for the disk. Returns the last reply.
     fn send(&mut self, at: usize, lines: &str) -> String {
-        let replies = lines.split(';').filter(|line| !line.is_empty()).flat_map(|line| self.try_run(at, line).unwrap());
-        replies.last().unwrap_or_default()
+        let mut last_reply = String::new();
+        for transaction in lines.split(';').filter(|line| !line.is_empty()) {
+            last_reply = self.try_run(at, transaction).unwrap().pop().unwrap();
+        }
+        last_reply
     }
 
     /// The committed value of a key.
@@ -125,15 +137,18 @@ impl Sim {
     fn snapshot(&self, at: usize) -> BTreeMap<String, String> {
         let view = self.member(at).keys(Now::monotonic_ms(0));
         let keys: Vec<_> = (0..view.slots()).filter_map(|slot| view.key_in(slot)).collect();
+
         for database in 0..3 {
             assert_eq!(view.len(database), keys.iter().filter(|key| key.database() == database).count());
         }
+
         let names = keys.iter().map(|key| format!("{}:{}", key.database(), text(key.name())));
         let snapshot: BTreeMap<_, _> = names.map(|name| (name.clone(), show(&view, &name))).collect();
         assert_eq!(snapshot.len(), keys.len());
         snapshot
     }
 
+    /// Every node has committed this value, in the notation of [`show`].
     fn assert_shown(&self, name: &str, expected: &str, context: &str) {
         for at in 0..self.len() {
             assert_eq!(self.show(at, name), expected, "node {at}: {context}: {}", self.summary());

@@ -6,6 +6,11 @@ fn stamp_ms(sim: &Sim, at: usize, name: &str) -> u64 {
     sim.member(at).store().map.get(Value::Text(name)).unwrap().1 / 1_000
 }
 
+/// The time that a correct wall clock shows.
+fn true_wall_ms(sim: &Sim) -> u64 {
+    (rumormill_sim::EPOCH_US + sim.now_us()) / 1_000
+}
+
 /// Node 1 writes first and more often, and node 0 later, on the two sides of a partition.
 fn assert_later_write_wins(sim: &mut Sim) {
     sim.heal();
@@ -13,6 +18,7 @@ fn assert_later_write_wins(sim: &mut Sim) {
     sim.send(1, "set config old; set config old; set config old");
     sim.run_for_ms(500);
     sim.send(0, "set config new");
+
     sim.heal();
     sim.run_for_ms(10_000);
     sim.assert_shown("config", "new", "");
@@ -21,15 +27,17 @@ fn assert_later_write_wins(sim: &mut Sim) {
 #[test]
 fn a_clock_a_day_ahead_does_not_move_the_timestamps_of_others() {
     for command in ["incr other 1", "del other", "set other x 100"] {
-        let mut sim = Sim::start_with(vec![options(Strategy::Relay, 100); 5], LAN, 1, false);
+        let mut sim = Sim::start(Setup { nodes: vec![options(Strategy::Relay, 100); 5], ..Setup::default() });
         sim.wait_for_switch();
+
         sim.set_clock(4, Some(DAY_US));
         sim.send(4, "get other");
         sim.run_for_ms(100);
         sim.send(4, command);
         sim.run_for_ms(5_000);
+
         assert_later_write_wins(&mut sim);
-        assert!(stamp_ms(&sim, 0, "config") <= (rumormill_sim::EPOCH_US + sim.now_us()) / 1_000, "{command}");
+        assert!(stamp_ms(&sim, 0, "config") <= true_wall_ms(&sim), "{command}");
     }
 }
 
@@ -43,12 +51,15 @@ fn later_writes_win_after_a_lone_node_has_written_a_day_ahead() {
             sim.send(2, command);
             sim.heal();
             sim.run_for_ms(10_000);
+
             assert_later_write_wins(&mut sim);
+
+            // Two days later, the timestamps follow the correct clocks again.
             sim.set_clock(2, Some(0));
             sim.run_for_ms(2 * DAY_US as u64 / 1_000);
             sim.send(0, "set fresh x");
             sim.run_for_ms(10);
-            assert!(stamp_ms(&sim, 0, "fresh") <= (rumormill_sim::EPOCH_US + sim.now_us()) / 1_000, "{command}");
+            assert!(stamp_ms(&sim, 0, "fresh") <= true_wall_ms(&sim), "{command}");
         }
     }
 }
@@ -63,9 +74,12 @@ fn a_restarting_node_counts_its_downtime_whichever_clock_is_wrong() {
             sim.run_for_ms(3_000);
             sim.send(2, "set saved x");
             sim.run_for_ms(1_000);
+
             sim.crash(2);
             sim.run_for_ms(50_000);
             sim.restart(2);
+
+            // 99 s and then 101 s have passed since the write.
             sim.run_for_ms(45_000);
             assert_eq!(sim.show(2, "s"), "x expires", "n{skewed} is {ahead_us} µs ahead");
             sim.run_for_ms(2_000);
@@ -80,17 +94,20 @@ fn two_peers_measure_the_downtime_of_a_node_whose_clock_has_gone_back() {
         for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
             sim.send(0, "set s x 100000; del other");
             sim.run_for_ms(4_000);
+
             sim.crash(2);
             sim.set_clock(2, Some(-DAY_US));
             sim.set_clock(0, Some(ahead_us));
             if is_peer_down {
                 sim.crash(1);
             }
+
             sim.run_for_ms(50_000);
             sim.restart(2);
             sim.run_for_ms(45_000);
             assert_eq!(sim.show(2, "s"), "x expires", "one peer's skewed clock should not shorten a TTL");
             sim.run_for_ms(1_100);
+            // With only one peer to ask, the downtime does not count.
             assert_eq!(sim.show(2, "s"), if is_peer_down { "x expires" } else { "-" });
         }
     }
@@ -103,6 +120,7 @@ fn a_downtime_does_not_shorten_the_ttl_of_a_later_write() {
             sim.crash(2);
             sim.set_clock(2, Some(-DAY_US));
             sim.run_for_ms(100_000);
+
             sim.partition(&[2]);
             sim.restart(2);
             sim.run_for_ms(2_000);
@@ -111,6 +129,7 @@ fn a_downtime_does_not_shorten_the_ttl_of_a_later_write() {
             if restarts_again {
                 sim.restart(2);
             }
+
             sim.heal();
             sim.run_for_ms(40_000);
             sim.assert_shown("s", "x expires", "after the heal");
@@ -126,14 +145,16 @@ fn a_node_that_is_ahead_counts_its_downtime_after_a_run_with_only_one_peer() {
         sim.restart(2);
         sim.run_for_ms(1_000);
         sim.send(0, "set s x 100000; del other");
-        for (node, ms) in [(1, 0), (2, 10_000), (2, 30_000)] {
+
+        for (crashed, downtime_ms) in [(1, 0), (2, 10_000), (2, 30_000)] {
             sim.run_for_ms(9_000);
             sim.send(2, "set saved x");
             sim.run_for_ms(1_000);
-            sim.crash(node);
-            sim.run_for_ms(ms);
+            sim.crash(crashed);
+            sim.run_for_ms(downtime_ms);
             sim.restart(2);
         }
+
         sim.run_for_ms(29_000);
         assert_eq!(sim.show(2, "s"), "x expires");
         sim.run_for_ms(1_100);
@@ -148,10 +169,12 @@ fn an_expired_key_does_not_return_after_a_restart_with_an_earlier_clock() {
         sim.run_for_ms(500);
         sim.partition(&[2]);
         sim.run_for_ms(3_000);
+
         sim.crash(2);
         sim.set_clock(2, Some(-DAY_US));
         sim.restart(2);
         sim.run_for_ms(10);
+
         assert_eq!(sim.show(2, "s"), "-");
     }
 }
@@ -161,9 +184,11 @@ fn a_paused_node_cannot_renew_an_expired_or_rewritten_session() {
     let mut sim = Sim::three(Strategy::Relay, 100);
     sim.send(0, "set before x 3000");
     sim.run_for_ms(100);
+
     sim.pause(2);
     sim.send(0, "set during x 3000");
     sim.run_for_ms(10_000);
+
     sim.resume(2);
     assert_eq!(sim.try_run(2, "expire before 100000 & expire during 100000").unwrap(), ["false"; 2]);
 }

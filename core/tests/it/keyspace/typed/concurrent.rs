@@ -85,6 +85,7 @@ fn concurrent_commands_have_the_documented_result_on_every_node() {
             let mut sim = Sim::three(strategy, 100);
             sim.send(2, before);
             sim.run_for_ms(300);
+
             sim.partition(&[first]);
             let (earlier, after_wait) = earlier.split_once("wait;").unwrap_or((earlier, ""));
             sim.send(first, earlier);
@@ -92,9 +93,12 @@ fn concurrent_commands_have_the_documented_result_on_every_node() {
             sim.send(second, later);
             sim.run_for_ms(if earlier.is_empty() { 20_000 } else { 10 });
             sim.send(first, after_wait);
+
             sim.heal();
             sim.run_for_ms(40_000);
             sim.assert_shown("k", expected, &format!("{pair:?}"));
+
+            // Whatever the result is, a deletion frees all of its entries.
             sim.send(2, "del k");
             sim.run_for_ms(20_000);
             assert_eq!([0, 1, 2].map(|at| sim.used(at)), [0; 3], "{pair:?}: {}", sim.summary());
@@ -105,10 +109,14 @@ fn concurrent_commands_have_the_documented_result_on_every_node() {
 #[test]
 fn a_removal_reaches_all_generations_that_were_created_concurrently() {
     let mut sim = Sim::three(Strategy::Relay, 100);
-    (0..3).for_each(|at| drop(sim.send(at, &format!("hset k all {at} only{at} x"))));
+    for at in 0..3 {
+        sim.send(at, &format!("hset k all {at} only{at} x"));
+    }
     sim.run_for_ms(500);
+
     assert_eq!(sim.send(0, "hset k only1 y"), "Ok(0)");
     assert_eq!(sim.send(0, "hdel k all only0"), "Ok(2)");
+
     sim.run_for_ms(500);
     sim.assert_shown("k", "{only1=y,only2=x}", "");
     assert_eq!(sim.snapshot(1).len(), 1);

@@ -24,11 +24,13 @@ fn counters_do_not_grow_with_restarts() {
     for mut sim in Sim::three_of_each_start(Strategy::Rumor, 100) {
         count_twice(&mut sim);
         let used = sim.used(1);
+
         for _ in 0..5 {
             sim.restart(0);
             sim.run_for_ms(3_000);
             count_twice(&mut sim);
         }
+
         assert_counted(&sim, 12);
         assert_eq!(sim.used(1), used);
     }
@@ -40,31 +42,39 @@ fn an_old_disk_does_not_lower_a_total() {
         count_twice(&mut sim);
         let backup = sim.backup(0);
         count_twice(&mut sim);
+
         sim.partition(&[0]);
         sim.restore(0, backup);
         sim.run_for_ms(3_000);
         count_twice(&mut sim);
+
         sim.heal();
         sim.run_for_ms(40_000);
         count_twice(&mut sim);
+
         assert_counted(&sim, 8);
     }
 }
 
 #[test]
 fn increments_that_were_concurrent_to_the_end_of_their_field_are_freed() {
+    // The first and the last command on the field, and the entries that remain: the hash, and its live fields.
     let cases = [("hset k f 1", "hdel k f", 2), ("hincr k f 1", "hdel k f", 2), ("hset k f 1", "hset k f 2", 3)];
     for ((start, end, entries), is_staged) in cases.into_iter().flat_map(|case| [(case, false), (case, true)]) {
         let mut sim = Sim::three(Strategy::Rumor, 100);
         sim.send(0, &format!("hset k other x & {start}"));
         sim.run_for_ms(500);
-        // A disk that stands keeps the increment staged until the field has ended.
+
+        // A stalled disk keeps the increment staged until the field has ended.
         sim.with_disk(1, |disk| disk.set_condition(if is_staged { Condition::Stands } else { Condition::Works }));
+
         sim.send(0, end);
         sim.send(1, "hincr k f 1");
         sim.run_for_ms(100);
+
         sim.with_disk(1, |disk| disk.set_condition(Condition::Works));
         sim.run_for_ms(20_000);
+
         assert_eq!([0, 1, 2].map(|at| sim.used(at)), [entries; 3], "{start}, {end}, staged: {is_staged}");
     }
 }
@@ -73,11 +83,13 @@ fn increments_that_were_concurrent_to_the_end_of_their_field_are_freed() {
 fn the_new_types_are_refused_at_level_1() {
     let mut options = options(Strategy::Rumor, 100);
     options.feature_level = 1;
-    let mut sim = Sim::start_with(vec![options; 2], LAN, 1, false);
+    let mut sim = Sim::start(Setup { nodes: vec![options; 2], ..Setup::default() });
     sim.wait_for_switch();
+
     for line in ["incrf k 1", "hincr k f 1", "hincrf k f 1", "zadd k a 1", "zincr k a 1"] {
         assert_eq!(sim.send(0, line), "Err(FeatureLevel)");
     }
+
     sim.run_for_ms(100);
     assert_eq!(sim.used(0), 0);
 }

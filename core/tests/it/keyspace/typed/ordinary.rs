@@ -3,7 +3,8 @@
 //! are maintenance stops that outlast the TTL, partitions, single broken links, pauses, old disks, and one wrong clock.
 //!
 //! A key that is renewed in time or has no TTL never vanishes, a deletion stays, and an expired key never returns.
-//! Clients move to another node only if it has their latest renewal, so only deletions are concurrent with other writes.
+//! Clients move to another node only if it has their latest renewal, so only deletions are concurrent with other
+//! writes.
 //!
 //! A lost key is never excused. A transaction can reach a client's new node in two steps, so the rest of a hash has
 //! `LATENESS_MS` to arrive. If faults overlap, two more limits of `docs/concepts/deletion.md` apply to single keys: see
@@ -14,7 +15,7 @@ mod faults;
 use super::super::schedules::State;
 use super::*;
 use crate::support::{Rng, seeds};
-use faults::Fault;
+use faults::ActiveFault;
 
 const SLOTS: usize = 240;
 const SESSIONS: usize = 12;
@@ -60,6 +61,20 @@ struct Coverage {
 
 type Checked = Result<(), String>;
 
+/// How much a check may demand of a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// Changes made on other nodes may still be in flight.
+    MayBeBehind,
+    CaughtUp,
+}
+
+/// A copy of a node's disk.
+struct Backup {
+    disk: Disk,
+    taken_at_ms: u64,
+}
+
 struct Session {
     role: Role,
     /// The number of fields or members that were added, and how many of them were removed.
@@ -87,10 +102,8 @@ struct World {
     is_ready: Vec<bool>,
     writers: usize,
     scenario: Scenario,
-    /// Each with the time at which it was taken.
-    backups: Vec<(Disk, u64)>,
-    /// Each with the times at which it starts and ends.
-    faults: Vec<(Fault, u64, u64)>,
+    backups: Vec<Backup>,
+    faults: Vec<ActiveFault>,
     /// The node whose clock has jumped, and by how much.
     jump: Option<(usize, i64)>,
     /// The downtimes of a node whose clock has jumped back, and the pauses that a small jump may conceal. A key whose
@@ -99,6 +112,7 @@ struct World {
     /// The overflows of each node at its last check.
     overflows: Vec<u64>,
     coverage: Coverage,
+    /// The number of keys without a TTL that only fill the store.
     flags: usize,
     /// Whether fields take no slots, as in the service.
     is_packed: bool,
@@ -106,6 +120,7 @@ struct World {
     /// The deadline of each cached page.
     pages: Vec<u64>,
     pages_per_tick: u64,
+    /// The number of accepted increments of each counter.
     total: i64,
     is_level_2: bool,
     /// The faults and the commands on sessions, for the report of a failure.
@@ -119,25 +134,39 @@ fn add_members(id: usize, first: usize) -> String {
 impl World {
     fn new(seed: u64, level: u8, scenario: Scenario) -> Self {
         let mut rng = Rng::new(seed);
-        let nodes = [3, 3, 3, 4, 5][rng.below(5) as usize];
+        let nodes = rng.pick(&[3, 3, 3, 4, 5]);
+
         // In the service, the budget runs out long before the slots do.
         let budget = StoreBudget { bytes: SLOTS, headroom: 0, entry_bytes: 1, key_copies: 0, value_copies: 0 };
         let budget = rng.chance(500).then_some(budget);
         let mut options = options(Strategy::ALL[seed as usize % 2], if budget.is_some() { 4 * SLOTS } else { SLOTS });
         let is_packed = level == 2 && rng.chance(600);
         // The service sets both options.
-        (options.feature_level, options.packed_sizes, options.fast_transfers) = (level, is_packed, is_packed);
+        options.feature_level = level;
+        options.packed_sizes = is_packed;
+        options.fast_transfers = is_packed;
         options.limits = options.limits.map(|limits| Limits { store_text_bytes: 1 << 16, ..limits });
         if rng.chance(300) {
             // `rumor` paces its messages, so their size has to grow with the load, or a node never catches up.
             let bytes = if is_packed { 6_000 } else { 1_000 };
-            options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap()) + bytes;
+            options.config.max_message_bytes = min_message_bytes(&options) + bytes;
         }
+
         let links = Links { loss: if rng.chance(200) { 0.05 } else { 0.0 }, ..LAN };
-        let mut sim = Sim::start_as(Start::ALL[seed as usize / 2 % 2], vec![options; nodes], links, seed, true);
+        let mut sim = Sim::start(Setup {
+            nodes: vec![options; nodes],
+            links,
+            seed,
+            form: Form::Compact,
+            start: Start::ALL[seed as usize / 2 % 2],
+        });
         sim.budget = budget;
-        (0..nodes).for_each(|at| sim.restart(at));
+        for at in 0..nodes {
+            sim.restart(at);
+        }
         sim.wait_for_switch();
+
+        // Flags fill what the other keys leave of 50 to 90 % of the slots.
         let pages_per_tick = 2 + rng.below(4);
         let pages = (pages_per_tick * CACHE_TTL_MS / TICK_MS) as usize;
         let used = if is_packed { OTHER_SLOTS / 3 + pages } else { OTHER_SLOTS + pages * 3 / 2 };
@@ -146,8 +175,9 @@ impl World {
             sim.send(0, &format!("set flag{flag} x"));
         }
         sim.run_for_ms(1_000);
+
         Self {
-            backups: (0..nodes).map(|at| (sim.backup(at), sim.now_us() / 1_000)).collect(),
+            backups: (0..nodes).map(|at| Backup { disk: sim.backup(at), taken_at_ms: sim.now_us() / 1_000 }).collect(),
             writers: nodes - rng.below(nodes as u64 - 1) as usize,
             states: vec![State::Running; nodes],
             is_ready: vec![true; nodes],
@@ -198,7 +228,7 @@ impl World {
     }
 
     fn remaining_ms(&mut self, at: usize, name: &str) -> Option<u64> {
-        self.sim.with(at, |watched, now| watched.node.member().unwrap().keys(now).get(&key(name))?.remaining_ms())
+        self.sim.with_member(at, |member, now| member.keys(now).get(&key(name))?.remaining_ms())
     }
 
     fn len(&self, at: usize, name: &str) -> Option<usize> {
@@ -206,7 +236,9 @@ impl World {
     }
 
     fn create(&mut self, role: Role) {
-        let (id, Some(home)) = (self.sessions.len(), self.pick(self.writers)) else { return };
+        let id = self.sessions.len();
+        let Some(home) = self.pick(self.writers) else { return };
+
         let (mut lines, len) = match id % 6 {
             _ if role == Role::LargeSet => (add_members(id, 0), MEMBERS_PER_TICK),
             0 | 2 => (format!("set s{id} x"), 0),
@@ -217,9 +249,12 @@ impl World {
         };
         let mut deadline_ms = NEVER_MS;
         if role != Role::Permanent {
-            (lines, deadline_ms) = (format!("{lines} & expire s{id} {TTL_MS}"), self.now_ms() + TTL_MS);
+            lines = format!("{lines} & expire s{id} {TTL_MS}");
+            deadline_ms = self.now_ms() + TTL_MS;
         }
-        if self.send(home, &lines).is_some() {
+
+        let is_accepted = self.send(home, &lines).is_some();
+        if is_accepted {
             let seen_ms = vec![None; self.sim.len()];
             self.sessions.push(Session {
                 role,
@@ -237,41 +272,54 @@ impl World {
     }
 
     fn use_session(&mut self, id: usize) {
-        let (name, now_ms) = (format!("s{id}"), self.now_ms());
+        let name = format!("s{id}");
+        let now_ms = self.now_ms();
         let Session { role, len, removed, home, deadline_ms, logged_out_on, .. } = self.sessions[id];
         let Some(other) = self.pick(self.writers) else { return };
+
         if role == Role::LargeSet {
             let removes = removed < len / 2 && self.rng.chance(300);
-            if removes && self.send(other, &format!("srem {name} m{}", 2 * removed)).is_some_and(|it| it == "Ok(1)") {
-                self.sessions[id].removed += 1;
+            if removes {
+                let reply = self.send(other, &format!("srem {name} m{}", 2 * removed));
+                if reply.as_deref() == Some("Ok(1)") {
+                    self.sessions[id].removed += 1;
+                }
             }
         } else if self.rng.chance(40) && logged_out_on.is_none() {
             // The home node keeps renewing the session until the logout reaches it.
-            let reply = self.sessions[id].seen_ms[other].and_then(|_| self.send(other, &format!("del {name}")));
-            self.sessions[id].logged_out_on = reply.map(|_| other);
+            if self.sessions[id].seen_ms[other].is_some() {
+                let reply = self.send(other, &format!("del {name}"));
+                self.sessions[id].logged_out_on = reply.and(Some(other));
+            }
             return;
         }
+
         if role == Role::Permanent {
             return;
         }
+
         // The large set arrives in several messages.
         let has_renewal = self.remaining_ms(other, &name).is_some_and(|ms| (now_ms + ms).abs_diff(deadline_ms) < 100)
             && (role != Role::LargeSet || self.has_kept_members(other, id));
         let at = if has_renewal && (!self.serves(home) || self.rng.chance(300)) { other } else { home };
-        let is_renewed =
-            self.serves(at) && self.send(at, &format!("expire {name} {TTL_MS}")).is_some_and(|it| it == "true");
+        let reply = if self.serves(at) { self.send(at, &format!("expire {name} {TTL_MS}")) } else { None };
+        let is_renewed = reply.as_deref() == Some("true");
         if is_renewed && at != home {
             self.sessions[id].whole_at_ms = if self.has_kept_members(at, id) { 0 } else { now_ms + LATENESS_MS };
         }
+
         let session = &mut self.sessions[id];
         if is_renewed {
-            (session.home, session.deadline_ms) = (at, now_ms + TTL_MS);
+            session.home = at;
+            session.deadline_ms = now_ms + TTL_MS;
         }
         session.is_active = role == Role::LargeSet || !self.rng.chance(20);
     }
 
+    /// Whether a node stores the session with all fields or members that were not removed.
     fn has_kept_members(&self, at: usize, id: usize) -> bool {
-        let (Session { len, removed, .. }, name) = (&self.sessions[id], format!("s{id}"));
+        let Session { len, removed, .. } = &self.sessions[id];
+        let name = format!("s{id}");
         self.sim.member(at).keys(Now::monotonic_ms(0)).get(&key(&name)).is_some_and(|found| {
             let stale = (0..*removed).filter(|nth| found.field(format!("m{}", 2 * nth).as_bytes()).is_some());
             found.len() - stale.count() == len - removed
@@ -290,6 +338,7 @@ impl World {
             3 => format!("incr p{page} 1&expire p{page} {CACHE_TTL_MS}"),
             _ => format!("expire p{page} {CACHE_TTL_MS}"),
         }));
+
         self.send(at, &lines.join("&"));
         self.pages.resize(pages.end, self.now_ms() + CACHE_TTL_MS);
     }
@@ -302,33 +351,48 @@ impl World {
             let Session { role, len, home, deadline_ms, logged_out_on, .. } = self.sessions[id];
             let is_live = deadline_ms > now_ms + TICK_MS && (role != Role::Permanent || logged_out_on.is_none());
             counts[role as usize] += usize::from(is_live);
+
             let grows = is_live && role == Role::LargeSet && self.is_packed && len <= SLOTS && self.serves(home);
-            if grows && self.send(home, &add_members(id, len)).is_some() {
-                self.sessions[id].len += MEMBERS_PER_TICK;
-                self.coverage.has_large_set |= self.sessions[id].len > SLOTS;
+            if grows {
+                let is_accepted = self.send(home, &add_members(id, len)).is_some();
+                if is_accepted {
+                    self.sessions[id].len += MEMBERS_PER_TICK;
+                    self.coverage.has_large_set |= self.sessions[id].len > SLOTS;
+                }
             }
+
             if is_live && self.sessions[id].is_active && self.rng.chance(200) {
                 self.use_session(id);
             }
         }
+
         for (role, count) in [(Role::Login, SESSIONS), (Role::LargeSet, 1), (Role::Permanent, PERMANENT_KEYS)] {
             if counts[role as usize] < count {
                 self.create(role);
             }
         }
+
         let Some(at) = self.pick(self.writers) else { return };
         self.fill_cache(at);
         let deleted = self.pages.len().saturating_sub(self.rng.below(60) as usize + 1);
         self.send(at, &format!("del p{deleted}"));
+
         let counts = if self.is_level_2 { "incr total 1 & hincr fields f 1 & zincr ranks m 1" } else { "incr total 1" };
-        self.total += i64::from(self.send(at, counts).is_some());
+        let is_accepted = self.send(at, counts).is_some();
+        if is_accepted {
+            self.total += 1;
+        }
     }
 
+    /// If a node's holes have overflowed since the last call, excuses the return of each session that was live then.
     fn note_overflows(&mut self, at: usize) {
-        let (stats, now_ms) = (self.sim.member(at).deletion_stats(), self.now_ms());
+        let stats = self.sim.member(at).deletion_stats();
+        let now_ms = self.now_ms();
         self.coverage.has_restored |= stats.restored > 0;
         self.coverage.has_overflowed |= stats.hole_overflows > 0;
-        let has_overflowed = std::mem::replace(&mut self.overflows[at], stats.hole_overflows) < stats.hole_overflows;
+
+        let has_overflowed = self.overflows[at] < stats.hole_overflows;
+        self.overflows[at] = stats.hole_overflows;
         if has_overflowed && self.scenario != Scenario::SingleFaults {
             for id in 0..self.sessions.len() {
                 let is_stored = |at| self.states[at] == State::Down || self.len(at, &format!("s{id}")).is_some();
@@ -349,110 +413,155 @@ impl World {
         })
     }
 
-    /// Whether a key that is still visible should have expired.
-    fn is_overdue(&mut self, deadline_ms: u64, ttl_ms: u64) -> bool {
+    /// Checks that a key that is still visible need not have expired.
+    fn check_lateness(&mut self, deadline_ms: u64, ttl_ms: u64) -> Result<(), &'static str> {
         self.coverage.has_excused_lateness |= self.now_ms() > deadline_ms + LATENESS_MS;
-        self.now_ms() > self.excused_until_ms(deadline_ms, ttl_ms)
+        let is_overdue = self.now_ms() > self.excused_until_ms(deadline_ms, ttl_ms);
+        if is_overdue { Err("has returned after its deadline") } else { Ok(()) }
     }
 
-    fn check_session(&mut self, at: usize, id: usize, is_caught_up: bool) -> Result<(), &'static str> {
+    fn check_session(&mut self, at: usize, id: usize, progress: Progress) -> Result<(), &'static str> {
+        let is_caught_up = progress == Progress::CaughtUp;
         let Session { len, removed, may_return, home, whole_at_ms, deadline_ms, logged_out_on, .. } = self.sessions[id];
+
         let is_kept = logged_out_on.is_none() && deadline_ms > self.now_ms();
         if is_kept && (home == at || is_caught_up) && !self.has_kept_members(at, id) {
             self.coverage.has_excused_partial_hash = true;
             let is_arriving = !is_caught_up && self.now_ms() < whole_at_ms && self.len(at, &format!("s{id}")).is_some();
-            is_arriving.then_some(()).ok_or("has vanished")?;
+            if !is_arriving {
+                return Err("has vanished");
+            }
         }
-        let (Some(stored), now_ms) = (self.len(at, &format!("s{id}")), self.now_ms()) else { return Ok(()) };
-        if logged_out_on.is_some_and(|node| node == at || is_caught_up) || is_caught_up && stored > len - removed {
+
+        let Some(stored) = self.len(at, &format!("s{id}")) else { return Ok(()) };
+        let has_seen_logout = logged_out_on.is_some_and(|node| node == at || is_caught_up);
+        let has_removed_member = is_caught_up && stored > len - removed;
+        if has_seen_logout || has_removed_member {
             self.coverage.has_excused_return = true;
-            may_return.then_some(()).ok_or("has returned after a deletion")?;
+            if !may_return {
+                return Err("has returned after a deletion");
+            }
         }
+
+        let now_ms = self.now_ms();
         self.sessions[id].seen_ms[at].get_or_insert(now_ms);
-        if self.is_overdue(deadline_ms, TTL_MS) { Err("has returned after its deadline") } else { Ok(()) }
+        self.check_lateness(deadline_ms, TTL_MS)
     }
 
-    fn check_node(&mut self, at: usize, is_caught_up: bool) -> Checked {
+    /// Checks all sessions, one random page and one random flag.
+    fn check_node(&mut self, at: usize, progress: Progress) -> Checked {
         for id in 0..self.sessions.len() {
-            self.check_session(at, id, is_caught_up).map_err(|problem| format!("session {id} {problem} on n{at}"))?;
+            self.check_session(at, id, progress).map_err(|problem| format!("session {id} {problem} on n{at}"))?;
         }
+
         let [page, flag] = [self.pages.len(), self.flags].map(|count| self.rng.below(count.max(1) as u64) as usize);
-        if self.len(at, &format!("p{page}")).is_some() && self.is_overdue(self.pages[page], CACHE_TTL_MS) {
-            return Err(format!("page {page} has returned on n{at}"));
+        if self.len(at, &format!("p{page}")).is_some() {
+            self.check_lateness(self.pages[page], CACHE_TTL_MS)
+                .map_err(|problem| format!("page {page} {problem} on n{at}"))?;
         }
-        if self.len(at, &format!("flag{flag}")).is_none() && flag < self.flags && (at == 0 || is_caught_up) {
+        if self.len(at, &format!("flag{flag}")).is_none()
+            && flag < self.flags
+            && (at == 0 || progress == Progress::CaughtUp)
+        {
             return Err(format!("flag {flag} has vanished on n{at}"));
+        }
+        Ok(())
+    }
+
+    fn check_caught_up_nodes(&mut self) -> Checked {
+        for at in 0..self.sim.len() {
+            self.check_node(at, Progress::CaughtUp)?;
         }
         Ok(())
     }
 
     fn run_for_ms(&mut self, ms: u64) {
         let running: Vec<_> = (0..self.sim.len()).filter(|at| self.states[*at] == State::Running).collect();
-        for at in running.iter().filter(|_| self.scenario == Scenario::OverflowingHoles) {
-            self.sim.with(*at, |watched, _| watched.node.member_mut().unwrap().limit_holes(at % 3 * 100));
+        if self.scenario == Scenario::OverflowingHoles {
+            for at in &running {
+                self.sim.with_member(*at, |member, _| member.limit_holes(at % 3 * 100));
+            }
         }
         // The other nodes show that moving keys changes nothing.
         if let Some(at) = running.first() {
-            self.sim.with(*at, |watched, _| watched.node.member_mut().unwrap().compact_slots(8));
+            self.sim.with_member(*at, |member, _| member.compact_slots(8));
         }
+
         self.sim.run_for_ms(ms);
-        running.into_iter().for_each(|at| self.note_overflows(at));
+        for at in running {
+            self.note_overflows(at);
+        }
     }
 
     fn tick(&mut self) -> Checked {
         self.serve_clients();
         self.run_for_ms(TICK_MS);
+
         for at in 0..self.sim.len() {
             let is_running = self.states[at] == State::Running;
             self.is_ready[at] = self.is_ready[at]
                 || is_running && (0..self.sim.len()).any(|peer| peer != at && self.sim.is_ready(at, peer));
             if self.serves(at) {
-                self.check_node(at, false)?;
+                self.check_node(at, Progress::MayBeBehind)?;
             }
         }
         Ok(())
     }
 
     fn run(&mut self) -> Checked {
-        let (skewed, skewed_at) = (self.rng.below(self.sim.len() as u64) as usize, self.rng.below(300));
+        let skewed = self.rng.below(self.sim.len() as u64) as usize;
+        let skewed_at = self.rng.below(300);
         for tick in 0..130 {
             let overlaps = self.scenario != Scenario::SingleFaults;
             if overlaps && tick == skewed_at.saturating_sub(50) {
-                self.jump = Some((skewed, self.skew_clock(skewed)));
+                let ahead_us = self.skew_clock(skewed);
+                self.jump = Some((skewed, ahead_us));
             }
-            let chance = [150, if overlaps { 20 } else { 0 }, 0][self.faults.len()];
+
+            let chance = match self.faults.len() {
+                0 => 150,
+                1 if overlaps => 20,
+                _ => 0,
+            };
             if tick > 8 && self.rng.chance(chance) {
                 self.start_fault();
             }
+
             self.tick()?;
             self.end_faults(self.now_ms());
         }
+
         self.end_faults(u64::MAX);
         self.sim.links_mut().loss = 0.0;
-        (0..40).try_for_each(|_| self.tick())?;
+        for _ in 0..40 {
+            self.tick()?;
+        }
         self.run_for_ms(TTL_MS / 2);
-        (0..self.sim.len()).try_for_each(|at| self.check_node(at, true))?;
+        self.check_caught_up_nodes()?;
         self.finish()
     }
 
     fn finish(&mut self) -> Checked {
-        let is_clean = |member: &Member<Heap>| {
-            let map = &member.store().map;
-            member.is_settled() && map.tombstones() + map.hidden() == 0 && member.deletion_stats().holes == 0
-        };
         self.sim.run_for_ms(TTL_MS + LATENESS_MS);
         self.sim.run_until_true(120_000, "all converge and free what is dead", |sim| {
             sim.run_for_ms(500);
             (0..sim.len()).all(|at| is_clean(sim.member(at)))
         });
-        (0..self.sim.len()).try_for_each(|at| self.check_node(at, true))?;
+
+        self.check_caught_up_nodes()?;
+
+        // Apart from the permanent keys and the flags, only the counters may remain.
         let mut kept = self.sim.snapshot(0);
         for (id, _) in self.sessions.iter().enumerate().filter(|(_, session)| session.role == Role::Permanent) {
             kept.remove(&format!("0:s{id}"));
         }
-        if let Some(flag) = (0..self.flags).find(|flag| kept.remove(&format!("0:flag{flag}")).is_none()) {
-            return Err(format!("flag {flag} has vanished"));
+        for flag in 0..self.flags {
+            let value = kept.remove(&format!("0:flag{flag}"));
+            if value.is_none() {
+                return Err(format!("flag {flag} has vanished"));
+            }
         }
+
         let total = self.total;
         let mut expected = BTreeMap::from([("0:total".into(), total.to_string())]);
         if self.is_level_2 {
@@ -465,17 +574,19 @@ impl World {
 
 fn run(seed: u64, level: u8, scenario: Scenario) -> Result<Coverage, String> {
     let mut world = World::new(seed, level, scenario);
-    let problem = world.run().err();
-    let session = problem.as_deref().and_then(|it| it.strip_prefix("session ")?.split(' ').next());
+    let Err(problem) = world.run() else { return Ok(world.coverage) };
+
+    // The report has the faults, and the commands on the session that failed.
+    let session = problem.strip_prefix("session ").and_then(|rest| rest.split(' ').next());
     let session = format!(" s{} ", session.unwrap_or(""));
     world.history.retain(|event| !event.contains("->") || event.contains(&session));
     let history = world.history.join("\n");
-    problem
-        .map_or(Ok(world.coverage), |problem| Err(format!("seed {seed}: {problem} {}\n{history}", world.sim.summary())))
+    Err(format!("seed {seed}: {problem} {}\n{history}", world.sim.summary()))
 }
 
 fn run_seeds(count: u64, scenario: Scenario) {
-    let (mut failures, mut runs) = (Vec::new(), Vec::new());
+    let mut failures = Vec::new();
+    let mut runs = Vec::new();
     for seed in seeds(count) {
         match std::panic::catch_unwind(|| run(seed, 2, scenario)) {
             Ok(Ok(coverage)) => runs.push(coverage),
@@ -483,9 +594,11 @@ fn run_seeds(count: u64, scenario: Scenario) {
             Err(_) => failures.push(format!("seed {seed}: panicked")),
         }
     }
+
     for _ in runs.iter().filter(|run| run.has_excused_lateness || run.has_excused_return) {
         println!("Documented limit: overlapping faults have delayed an expiry or undone a deletion");
     }
+
     let count = |is_reached: fn(&Coverage) -> bool| runs.iter().filter(|run| is_reached(run)).count();
     println!(
         "{scenario:?}: {} runs pass; {} filled the large set, {} restored entries, {} overflowed, \
@@ -498,6 +611,7 @@ fn run_seeds(count: u64, scenario: Scenario) {
         count(|run| run.has_excused_return),
         count(|run| run.has_excused_partial_hash),
     );
+
     assert!(failures.is_empty(), "{} seeds fail:\n{}", failures.len(), failures.join("\n"));
 }
 
@@ -568,18 +682,25 @@ fn a_hash_that_is_renewed_before_its_last_field_has_arrived_becomes_whole() {
         sim.send(0, "set lost x");
         sim.run_for_ms(30);
         sim.heal();
+
         let pages: String = (0..padding).map(|page| format!("set p{page} x & ")).collect();
         sim.send(0, &format!("{pages}hset s f x g y & expire s {TTL_MS}"));
         let until_us = sim.now_us() + 10_000_000;
         while sim.show(1, "s") == "-" {
             assert!(sim.step(until_us).is_some(), "the hash should arrive");
         }
-        partial_hashes += usize::from(sim.show(1, "s") != "{f=x,g=y} expires");
+        if sim.show(1, "s") != "{f=x,g=y} expires" {
+            partial_hashes += 1;
+        }
+
         assert_eq!(sim.send(1, &format!("expire s {}", 3 * TTL_MS)), "true");
         for wait_ms in [LATENESS_MS, TTL_MS] {
             sim.run_for_ms(wait_ms);
-            (0..3).for_each(|at| assert_eq!(sim.show(at, "s"), "{f=x,g=y} expires", "n{at}, padding {padding}"));
+            for at in 0..3 {
+                assert_eq!(sim.show(at, "s"), "{f=x,g=y} expires", "n{at}, padding {padding}");
+            }
         }
     }
+
     assert!(partial_hashes > 0, "a hash should have arrived in two steps");
 }

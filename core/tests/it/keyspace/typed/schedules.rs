@@ -39,37 +39,43 @@ impl Clients {
         reply
     }
 
+    /// Renews or deletes one of the last six sessions. A renewal after a logout must have no effect.
     fn use_session(&mut self, at: usize) {
         let id = self.sessions.len().saturating_sub(1 + self.run.rng.below(6) as usize);
         let Some(fate) = self.sessions.get(id).copied() else { return };
         match (fate, self.run.rng.below(6)) {
-            (Fate::LoggedOut, _) => drop(self.send(at, &format!("expire s{id} {LONG_TTL_MS}"))),
+            (Fate::LoggedOut, _) => _ = self.send(at, &format!("expire s{id} {LONG_TTL_MS}")),
             (_, 0) if self.run.sim.show(at, &format!("s{id}")) != "-" => {
                 self.send(at, &format!("del s{id}"));
                 self.sessions[id] = Fate::LoggedOut;
             }
             (Fate::Open { home }, 1 | 2) if home == at => {
-                if self.send(at, &format!("expire s{id} {LONG_TTL_MS}")) == "true" {
+                let reply = self.send(at, &format!("expire s{id} {LONG_TTL_MS}"));
+                if reply == "true" {
                     self.sessions[id] = Fate::Kept;
                 }
             }
-            (Fate::Open { home }, _) if home == at => drop(self.send(at, &format!("expire s{id} {SESSION_TTL_MS}"))),
+            (Fate::Open { home }, _) if home == at => _ = self.send(at, &format!("expire s{id} {SESSION_TTL_MS}")),
             (Fate::Open { .. } | Fate::Kept, _) => {}
         }
     }
 
+    /// Checks that the rate limiter counts no expired hit, and adds a hit.
     fn hit(&mut self, at: usize) {
         let now_us = self.run.sim.now_us();
         // Unlike `show`, a transaction reads at the current time, as the increment below does.
         let shown = self.run.sim.send(at, "get limit");
         let bits: u64 = shown.strip_suffix(" expires").map_or(0, |total| total.parse().unwrap());
         assert_eq!(bits == 0, shown == "-", "a rate-limit window should always have a deadline");
+
         let counted = self.hits_us.iter().enumerate().filter(|(bit, _)| bits >> bit & 1 == 1);
         let age_ms = counted.map(|(_, hit_us)| (now_us - hit_us) / 1_000).max().unwrap_or(0);
         assert!(
             age_ms <= WINDOW_MS + LATENESS_MS || !self.run.is_punctual,
             "a hit should have expired, but still counts after {age_ms} ms"
         );
+
+        // The next bit has to fit into a positive `i64`.
         if self.hits_us.len() < 62 {
             let expire = if bits == 0 { format!("& expire limit {WINDOW_MS}") } else { String::new() };
             self.send(at, &format!("incr limit {} {expire}", 1_u64 << self.hits_us.len()));
@@ -95,6 +101,7 @@ impl Clients {
         if self.run.sim.member(at).feature_level() == 0 {
             return;
         }
+
         match self.run.rng.below(10) {
             0 => {
                 let id = self.sessions.len();
@@ -111,7 +118,7 @@ impl Clients {
             }
             _ => {
                 let rng = &mut self.run.rng;
-                let line = ANY[rng.below(10) as usize].replace('K', ["any", "1:any"][rng.below(2) as usize]);
+                let line = rng.pick(&ANY).replace('K', rng.pick(&["any", "1:any"]));
                 let line = line.replace('V', &rng.below(2).to_string());
                 self.send(at, &line);
             }
@@ -123,16 +130,21 @@ impl Clients {
             self.run.converge();
             self.run.sim.run_for_ms(10_000);
         }
+
         let sim = &mut self.run.sim;
         let snapshot = sim.snapshot(0);
         assert!((1..sim.len()).all(|at| sim.snapshot(at) == snapshot), "{}", sim.summary());
+
         for (id, fate) in self.sessions.iter().enumerate() {
             let kept = ["x expires", "{f=x,g=y} expires"][id % 2];
             sim.assert_shown(&format!("s{id}"), if *fate == Fate::Kept { kept } else { "-" }, &format!("session {id}"));
         }
         sim.assert_shown("limit", "-", "the limiter");
         sim.assert_shown("total", &if self.total == 0 { "-".into() } else { self.total.to_string() }, "the counter");
-        snapshot.keys().for_each(|name| drop(self.send(0, &format!("del {name}"))));
+
+        for name in snapshot.keys() {
+            self.send(0, &format!("del {name}"));
+        }
         self.run.converge();
         let sim = &self.run.sim;
         assert!((0..sim.len()).all(|at| sim.used(at) == 0), "all slots should be freed: {}", sim.summary());
@@ -140,17 +152,20 @@ impl Clients {
 }
 
 fn run(seed: u64, strategy: Strategy) {
-    let mut clients =
-        Clients { run: Run::new(seed, strategy, 2, 0), sessions: Vec::new(), hits_us: Vec::new(), total: 0 };
+    let tight_per_mille = 0;
+    let run = Run::new(seed, strategy, 2, tight_per_mille);
+    let mut clients = Clients { run, sessions: Vec::new(), hits_us: Vec::new(), total: 0 };
+
     for _ in 0..10 {
         clients.run.fault();
-        let pause_ms = [20, 100, 600][clients.run.rng.below(3) as usize];
+        let pause_ms = clients.run.rng.pick(&[20, 100, 600]);
         for _ in 0..clients.run.rng.below(40) {
             clients.step();
             let ms = clients.run.rng.below(pause_ms);
             clients.run.sim.run_for_ms(ms);
         }
     }
+
     clients.finish();
 }
 

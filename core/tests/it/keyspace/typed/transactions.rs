@@ -6,21 +6,31 @@ use super::*;
 
 const MEMBERS: usize = 4_200;
 
+/// The command that replaces the set `s` by this many members.
+fn replace_set(members: usize, padding: &str) -> String {
+    let members: String = (0..members).map(|member| format!(" {member}{padding}")).collect();
+    format!("del s & sadd s{members}")
+}
+
 /// Three nodes with the service's options. Node 0 is cut off, and has replaced a set of one member.
 fn after_swap(strategy: Strategy, members: usize, member_bytes: usize) -> Sim {
     let mut options = options(strategy, 3 * MEMBERS);
-    (options.large_entries, options.huge_values, options.fast_transfers) = (true, true, true);
-    options.limits = options.limits.map(|it| Limits { staged_bytes: 8 << 20, store_text_bytes: 16 << 20, ..it });
-    let mut sim = Sim::start_with(vec![options; 3], LAN, 1, true);
+    options.large_entries = true;
+    options.huge_values = true;
+    options.fast_transfers = true;
+    options.limits =
+        options.limits.map(|limits| Limits { staged_bytes: 8 << 20, store_text_bytes: 16 << 20, ..limits });
+    let mut sim = Sim::start(Setup { nodes: vec![options; 3], form: Form::Compact, ..Setup::default() });
     sim.wait_for_switch();
     sim.send(0, "sadd s old");
     sim.run_for_ms(1_000);
+
     sim.partition(&[0]);
-    let padding = "x".repeat(member_bytes);
-    sim.send(0, &(0..members).fold("del s & sadd s".into(), |line: String, at| line + &format!(" {at}{padding}")));
+    sim.send(0, &replace_set(members, &"x".repeat(member_bytes)));
     sim
 }
 
+/// Runs until a node's set changes, and asserts that it then has all new members.
 fn await_whole(sim: &mut Sim, at: usize, members: usize) {
     let deadline_us = sim.now_us() + 60_000_000;
     loop {
@@ -35,11 +45,13 @@ fn await_whole(sim: &mut Sim, at: usize, members: usize) {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_large_transaction_stays_whole_when_a_member_forwards_it() {
-    for (strategy, members, bytes) in Strategy::ALL.into_iter().flat_map(|it| [(it, MEMBERS, 0), (it, 50, 100_000)]) {
+    for (strategy, (members, bytes)) in each_strategy_with([(MEMBERS, 0), (50, 100_000)]) {
         let mut sim = after_swap(strategy, members, bytes);
+
         sim.heal();
         sim.partition(&[2]);
         await_whole(&mut sim, 1, members);
+
         sim.crash(0);
         sim.heal();
         await_whole(&mut sim, 2, members);
@@ -51,12 +63,14 @@ fn a_large_transaction_stays_whole_when_its_writer_restarts() {
     for checkpoints in 0..3 {
         let mut sim = after_swap(Strategy::Relay, MEMBERS, 0);
         sim.run_for_ms(100);
+
         for _ in 0..checkpoints {
-            sim.with(0, |watched, _| watched.node.member_mut().unwrap().compact_log());
+            sim.compact_log(0);
             sim.run_for_ms(100);
             sim.restart(0);
             sim.run_for_ms(100);
         }
+
         sim.restart(0);
         sim.heal();
         await_whole(&mut sim, 1, MEMBERS);
@@ -76,11 +90,13 @@ fn a_large_transaction_arrives_with_the_write_that_has_superseded_a_member() {
 fn ordinary_writes_do_not_displace_the_record_of_a_large_transaction() {
     for command in ["set page", "sadd pages a"] {
         let mut sim = after_swap(Strategy::Relay, MEMBERS, 0);
+
         for number in 0..40 {
             sim.send(0, &format!("{command} {number}{}", "x".repeat(20_000)));
             sim.send(0, "set other 1");
             sim.run_for_ms(20);
         }
+
         sim.restart(0);
         sim.heal();
         await_whole(&mut sim, 1, MEMBERS);
@@ -89,12 +105,14 @@ fn ordinary_writes_do_not_displace_the_record_of_a_large_transaction() {
 
 /// Makes node 0 a primary that has only its first transaction confirmed.
 fn leave_unconfirmed(sim: &mut Sim) {
-    let (node, epoch) = (sim.member(0).me(), sim.member(0).incarnation());
+    let node = sim.member(0).me();
+    let epoch = sim.member(0).incarnation();
     let rows = &sim.member(2).replica().causality.rows;
     let after = rows.get(rows.find(node, epoch).unwrap()).frontier;
+
     for at in 0..3 {
         let unconfirmed = Unconfirmed { node, epoch, after, bytes: (at == 0).then_some(4 << 20), bytes_max: 8 << 20 };
-        sim.with(at, |watched, _| watched.node.member_mut().unwrap().set_unconfirmed(Some(unconfirmed)));
+        sim.with_member(at, |member, _| member.set_unconfirmed(Some(unconfirmed)));
     }
 }
 
@@ -103,12 +121,16 @@ fn unconfirmed_changes_arrive_together_also_when_they_are_forwarded() {
     for strategy in Strategy::ALL {
         let mut sim = after_swap(strategy, 100, 0);
         leave_unconfirmed(&mut sim);
-        (0..3).for_each(|page| _ = sim.send(0, &format!("set {page} {}", "x".repeat(100_000))));
+        for page in 0..3 {
+            sim.send(0, &format!("set {page} {}", "x".repeat(100_000)));
+        }
         sim.send(0, "sadd s 7");
         sim.run_for_ms(100);
+
         sim.heal();
         sim.partition(&[2]);
         await_whole(&mut sim, 1, 100);
+
         sim.crash(0);
         sim.heal();
         await_whole(&mut sim, 2, 100);
@@ -121,8 +143,9 @@ fn unconfirmed_changes_are_not_accepted_after_a_lost_message() {
         let mut sim = after_swap(strategy, 1, 0);
         leave_unconfirmed(&mut sim);
         sim.run_for_ms(20);
+
         sim.heal();
-        sim.send(0, &(0..100).fold("del s & sadd s".into(), |line: String, at| line + &format!(" {at}")));
+        sim.send(0, &replace_set(100, ""));
         await_whole(&mut sim, 1, 100);
     }
 }
@@ -130,10 +153,12 @@ fn unconfirmed_changes_are_not_accepted_after_a_lost_message() {
 #[test]
 fn a_transaction_waits_whole_until_the_driver_has_memory_for_it() {
     let mut sim = after_swap(Strategy::Relay, 50, 10_000);
-    sim.with(0, |watched, _| watched.node.member_mut().unwrap().limit_entries(100_000));
+    sim.with_member(0, |member, _| member.limit_entries(100_000));
+
     sim.heal();
     sim.run_for_ms(2_000);
     assert!(sim.take_longest() < 10_000);
-    sim.with(0, |watched, _| watched.node.member_mut().unwrap().limit_entries(600_000));
+
+    sim.with_member(0, |member, _| member.limit_entries(600_000));
     await_whole(&mut sim, 1, 50);
 }
