@@ -13,9 +13,16 @@ fn relay(interval_ms: u32) -> Config {
     Config { strategy: Strategy::Relay, gossip_interval_ms: Some(interval_ms), ..Config::default() }
 }
 
+/// Why an uplink is late.
+#[derive(Clone, Copy, Debug)]
+enum Cause {
+    SlowLink,
+    SuspendedNode,
+}
+
 /// The time until all of five nodes have a change whose uplink is `late_ms` late. The change is made after the flush
-/// with the number `flushes`; with `stalls`, its node is suspended instead of its message being delayed.
-fn latency_ms(interval_ms: u32, flushes: u64, late_ms: u64, stalls: bool) -> u64 {
+/// with the number `flushes`.
+fn latency_ms(interval_ms: u32, flushes: u64, late_ms: u64, cause: Cause) -> u64 {
     let mut sim = Sim::new(5, 1, CALM, relay(interval_ms));
     let interval_us = u64::from(interval_ms) * 1_000;
     let mut value = 0;
@@ -24,7 +31,9 @@ fn latency_ms(interval_ms: u32, flushes: u64, late_ms: u64, stalls: bool) -> u64
         sim.with(at, |node, now| node.update(now, Change::Broadcast(Value::Int(value)))).unwrap();
         value as usize
     };
-    let (start_us, mut count) = (sim.now_us(), 0);
+
+    let start_us = sim.now_us();
+    let mut count = 0;
     write(&mut sim, 0);
     for flush in 0..flushes {
         sim.run_until(start_us + flush * interval_us + 105_000);
@@ -32,15 +41,18 @@ fn latency_ms(interval_ms: u32, flushes: u64, late_ms: u64, stalls: bool) -> u64
         count = write(&mut sim, 3);
     }
     let written_us = sim.now_us();
+
     // The uplink is due 133 ms before the next flush.
     sim.run_until(start_us + flushes * interval_us - 138_000);
-    if stalls {
-        sim.pause(3);
-        sim.run_for_ms(5 + late_ms);
-        sim.resume(3);
-    } else {
-        sim.set_extra_delay(3, 0, late_ms * 1_000);
+    match cause {
+        Cause::SuspendedNode => {
+            sim.pause(3);
+            sim.run_for_ms(5 + late_ms);
+            sim.resume(3);
+        }
+        Cause::SlowLink => sim.set_extra_delay(3, 0, late_ms * 1_000),
     }
+
     while sim.nodes().any(|node| node.store().set.len() < count) {
         sim.run_for_ms(1);
     }
@@ -52,17 +64,17 @@ fn a_late_uplink_delays_its_changes_by_its_lateness() {
     for (interval_ms, late_ms) in
         [(LOW_LATENCY_MS, 40), (LOW_LATENCY_MS, 200), (LOW_TRAFFIC_MS, 50), (LOW_TRAFFIC_MS, 900)]
     {
-        let punctual_ms = latency_ms(interval_ms, 20, 0, false);
-        for stalls in [false, true] {
-            let delay_ms = latency_ms(interval_ms, 20, late_ms, stalls) - punctual_ms;
-            assert!(delay_ms <= late_ms, "T = {interval_ms}, {late_ms} ms late, stalled: {stalls}: {delay_ms} ms");
+        let punctual_ms = latency_ms(interval_ms, 20, 0, Cause::SlowLink);
+        for cause in [Cause::SlowLink, Cause::SuspendedNode] {
+            let delay_ms = latency_ms(interval_ms, 20, late_ms, cause) - punctual_ms;
+            assert!(delay_ms <= late_ms, "T = {interval_ms}, {late_ms} ms late, {cause:?}: {delay_ms} ms");
         }
     }
 }
 
 #[test]
 fn an_uplink_that_misses_the_last_flush_takes_one_more_hop() {
-    let [punctual_ms, late_ms] = [0, 50].map(|late_ms| latency_ms(LOW_LATENCY_MS, 63, late_ms, false));
+    let [punctual_ms, late_ms] = [0, 50].map(|late_ms| latency_ms(LOW_LATENCY_MS, 63, late_ms, Cause::SlowLink));
     assert!((punctual_ms + 100..=punctual_ms + 150).contains(&late_ms), "{punctual_ms}, {late_ms}");
 }
 
@@ -109,10 +121,12 @@ impl Challenge {
         for (at, id) in ids.iter().enumerate() {
             let mut options =
                 rumormill_core::Options::new(Config { seed: reseed(seed) ^ at as u64, ..relay(interval_ms) });
-            (options.limits, options.config.incarnation) = (Some(limits(NODES)), 1_000_000 + at as u64);
+            options.limits = Some(limits(NODES));
+            options.config.incarnation = 1_000_000 + at as u64;
             let member = Member::join_with_options(options, id, ids.iter().map(String::as_str), nodes.clock(0, at));
             nodes.start(at, member.unwrap());
         }
+
         let network = Network::new(NODES, Links { delivery: Delivery::Compat, ..CALM }, reseed(seed));
         Self {
             nodes,
@@ -157,19 +171,24 @@ impl Challenge {
                     rows.find(writer.me(), writer.incarnation()).map_or(0, |row| rows.get(row).frontier)
                 };
                 let frontiers: Vec<u64> = self.nodes.iter().map(frontier).collect();
+
                 for element in self.elements.iter_mut().filter(|element| frontiers[element.writer] < element.seq) {
                     element.absent_us = element.absent_us.max(invoked_us);
                 }
                 self.is_busy[at] = false;
             }
         }
+
         self.drain(now_us, at);
     }
 
     fn run_until(&mut self, until_us: u64) {
         loop {
             let arrival = self.network.poll_timeout().filter(|due| *due <= until_us);
-            match self.nodes.poll_timeout().filter(|(due, _)| *due <= until_us && arrival.is_none_or(|at| *due < at)) {
+            let timer = self.nodes.poll_timeout().filter(|(due, _)| *due <= until_us);
+
+            // At equal times, a message precedes a timer.
+            match timer.filter(|(due, _)| arrival.is_none_or(|at| *due < at)) {
                 Some((due, at)) => {
                     self.nodes.handle_timeout(due, at);
                     self.drain(due, at);
@@ -200,7 +219,9 @@ impl Challenge {
             assert_eq!(self.nodes.poll_transmit(0, at, &mut Vec::new()), Some(Transmit::Reply));
             self.drain(0, at);
         }
-        let (mut now_us, mut turn) = (0, 0);
+
+        let mut now_us = 0;
+        let mut turn = 0;
         while now_us < LOAD_US {
             self.run_until(now_us);
             if let Some(at) = (turn..turn + NODES).map(|at| at % NODES).find(|at| !self.is_busy[*at]) {
@@ -211,10 +232,14 @@ impl Challenge {
             }
             now_us += self.rng.below(20_000);
         }
+
         let end_us = LOAD_US + QUIET_US;
         self.run_until(end_us);
-        (0..NODES).for_each(|at| self.invoke(end_us, at, Payload::Read { invoked_us: end_us }));
+        for at in 0..NODES {
+            self.invoke(end_us, at, Payload::Read { invoked_us: end_us });
+        }
         self.run_until(end_us + 1_000_000);
+
         let latency_ms = |element: &Element| element.absent_us.saturating_sub(element.known_us) / 1_000;
         let mut latencies: Vec<u64> = self.elements.iter().map(latency_ms).collect();
         latencies.sort_unstable();
@@ -229,7 +254,9 @@ fn assert_limits(interval_ms: u32, max_messages: f64, median_limit_ms: u64, max_
     for_seeds(3, |seed| {
         let (messages, median_ms, max_ms) = Challenge::new(interval_ms, seed).run();
         eprintln!("T = {interval_ms} ms, seed {seed}: {messages:.3} messages per operation, {median_ms} / {max_ms} ms");
-        assert!(messages <= max_messages && median_ms < median_limit_ms && max_ms < max_limit_ms);
+        assert!(messages <= max_messages);
+        assert!(median_ms < median_limit_ms);
+        assert!(max_ms < max_limit_ms);
     });
 }
 

@@ -65,77 +65,127 @@ struct Seen {
 /// A change whose lags are measured.
 struct Mark {
     node: usize,
-    life: u64,
+    epoch: u64,
     seq: u64,
     at_us: u64,
     /// Which nodes have it.
     held: [bool; NODES],
 }
 
+/// The changes that some nodes are still missing, and the longest lag so far.
+#[derive(Default)]
+struct Lags {
+    marks: Vec<Mark>,
+    /// The time of the last event. No lag counts from before it.
+    event_at_us: u64,
+    longest_us: u64,
+}
+
+impl Lags {
+    /// Records the lags of the marks that have arrived since the last call, and drops those that all nodes have.
+    fn measure(&mut self, sim: &Sim) {
+        for mark in &mut self.marks {
+            for at in 0..NODES {
+                let rows = &sim.node(at).replica().causality.rows;
+                let row = rows.find(NodeIndex(mark.node as u32), mark.epoch);
+                let has_arrived = row.is_some_and(|row| rows.get(row).frontier >= mark.seq);
+                if has_arrived && !mark.held[at] {
+                    mark.held[at] = true;
+                    let lag_us = sim.now_us() - mark.at_us.max(self.event_at_us);
+                    self.longest_us = self.longest_us.max(lag_us);
+                }
+            }
+        }
+
+        self.marks.retain(|mark| mark.held.contains(&false));
+    }
+
+    /// A restart loses the changes that the node had not sent, and the node needs all changes of the others again.
+    fn mark_restart(&mut self, sim: &Sim, node: usize) {
+        self.marks.retain(|mark| mark.node != node);
+
+        for other in (0..NODES).filter(|other| *other != node) {
+            let epoch = sim.node(other).incarnation();
+            let seq = sim.node(other).replica().own_seq();
+            let mut held = [true; NODES];
+            held[node] = false;
+            self.marks.push(Mark { node: other, epoch, seq, at_us: sim.now_us(), held });
+        }
+    }
+}
+
 impl Load {
-    fn run(&self, seed: u64) -> Seen {
+    fn start(&self, seed: u64) -> Sim {
         let config = Config { strategy: Strategy::Relay, gossip_interval_ms: self.interval_ms, ..Config::default() };
-        let text_bytes = 256;
-        let limits = Limits {
+        let mut options = Options::new(config);
+        options.limits = Some(Limits {
             keys: 2 * NODES * KEYS as usize,
-            text_bytes,
+            text_bytes: 256,
             store_text_bytes: 8 << 20,
             rows: 64,
             ..limits(NODES)
-        };
-        let mut options = Options::new(config);
-        (options.limits, options.adaptive_interval) = (Some(limits), true);
+        });
+        options.adaptive_interval = true;
+
         let mut sim = Sim::with_options(NODES, seed, self.links, options);
         sim.run_for_ms(1_000);
-        let (start_us, mut events) = (sim.now_us(), self.events.iter().peekable());
-        let (mut marks, mut written, mut whole_since_us, mut lag_us) = (Vec::<Mark>::new(), 0, 0, 0);
-        let (text, sent_before) = ("x".repeat(self.text_bytes), sim.counts().sent);
+        sim
+    }
+
+    fn run(&self, seed: u64) -> Seen {
+        let mut sim = self.start(seed);
+        let start_us = sim.now_us();
+        let sent_before = sim.counts().sent;
+        let text = "x".repeat(self.text_bytes);
+        let mut events = self.events.iter().peekable();
+        let mut lags = Lags::default();
+        let mut written_bytes = 0;
+
         for op in 0..self.seconds * RATE {
             let due_us = start_us + op * 1_000_000 / RATE;
             sim.run_until(due_us);
+
             while let Some((_, event)) = events.next_if(|(ms, _)| start_us + ms * 1_000 <= due_us) {
-                whole_since_us = due_us;
+                lags.event_at_us = due_us;
                 match *event {
                     Event::CutOff(node) => sim.partition(&[node]),
                     Event::Heal => sim.heal(),
                     Event::Restart(node) => {
-                        // Changes that the node had not sent are lost, and it needs all changes of the others.
-                        marks.retain(|mark| mark.node != node);
-                        for other in (0..NODES).filter(|other| *other != node) {
-                            let replica = sim.node(other).replica();
-                            let (life, seq) = (sim.node(other).incarnation(), replica.own_seq());
-                            let mut held = [true; NODES];
-                            held[node] = false;
-                            marks.push(Mark { node: other, life, seq, at_us: due_us, held });
-                        }
+                        lags.mark_restart(&sim, node);
                         sim.restart(node, None);
                     }
                 }
             }
+
             let node = op as usize % NODES;
-            let (key, value) = (format!("{node}-{}", op / NODES as u64 % KEYS), format!("{op}{text}"));
+            let key = format!("{node}-{}", op / NODES as u64 % KEYS);
+            let value = format!("{op}{text}");
+            let change = Change::Write { key: Value::Text(&key), value: Value::Text(&value) };
+            let epoch = sim.node(node).incarnation();
+            let dot = sim.with(node, |node, now| node.update(now, change)).unwrap().unwrap();
             // An entry's names, timestamp and punctuation take about 40 bytes.
-            written += key.len() + value.len() + 40;
-            let (life, dot) = sim.with(node, |node, now| {
-                let change = Change::Write { key: Value::Text(&key), value: Value::Text(&value) };
-                (node.incarnation(), node.update(now, change).unwrap().unwrap())
-            });
+            written_bytes += key.len() + value.len() + 40;
+
             if op >= UNMEASURED && op % MARKED == 0 {
-                marks.push(Mark { node, life, seq: dot.seq, at_us: due_us, held: [false; NODES] });
+                lags.marks.push(Mark { node, epoch, seq: dot.seq, at_us: due_us, held: [false; NODES] });
             }
             if op % 5 == 0 {
-                lag_us = lag_us.max(look(&sim, &mut marks, whole_since_us));
+                lags.measure(&sim);
             }
         }
-        let (end_us, messages) = (sim.now_us(), sim.counts().sent - sent_before);
-        while !marks.is_empty() {
+        let end_us = sim.now_us();
+        let messages = sim.counts().sent - sent_before;
+
+        while !lags.marks.is_empty() {
             sim.run_for_ms(5);
-            lag_us = lag_us.max(look(&sim, &mut marks, whole_since_us));
-            assert!(sim.now_us() < end_us + 60_000_000, "{} changes are permanently missing", marks.len());
+            lags.measure(&sim);
+            assert!(sim.now_us() < end_us + 60_000_000, "{} changes are permanently missing", lags.marks.len());
         }
         sim.converge(5_000);
-        let sent: u64 = sim.traffic().iter().map(|traffic| traffic.addressed_bytes).sum();
-        Seen { lag_ms: lag_us / 1_000, times_sent: sent as f64 / (written * (NODES - 1)) as f64, messages }
+
+        let sent_bytes: u64 = sim.traffic().iter().map(|traffic| traffic.addressed_bytes).sum();
+        let needed_bytes = written_bytes * (NODES - 1);
+        Seen { lag_ms: lags.longest_us / 1_000, times_sent: sent_bytes as f64 / needed_bytes as f64, messages }
     }
 
     /// Returns the worst measurements of several runs.
@@ -149,23 +199,6 @@ impl Load {
         eprintln!("{seen:?}");
         seen
     }
-}
-
-/// Drops the marks that all nodes have. Returns the longest lag, in microseconds.
-fn look(sim: &Sim, marks: &mut Vec<Mark>, whole_since_us: u64) -> u64 {
-    let mut lag_us = 0;
-    marks.retain_mut(|mark| {
-        for at in 0..NODES {
-            let rows = &sim.node(at).replica().causality.rows;
-            let row = rows.find(NodeIndex(mark.node as u32), mark.life);
-            if !mark.held[at] && row.is_some_and(|row| rows.get(row).frontier >= mark.seq) {
-                mark.held[at] = true;
-                lag_us = lag_us.max(sim.now_us() - mark.at_us.max(whole_since_us));
-            }
-        }
-        !mark.held.iter().all(|held| *held)
-    });
-    lag_us
 }
 
 /// The maximum lag in milliseconds on a link with enough bandwidth: an interval, two delays, and one more round trip
@@ -189,6 +222,7 @@ fn without_faults_a_change_takes_an_interval_and_two_delays() {
 fn uplinks_are_timed_to_flushes_at_short_intervals_too() {
     for interval_ms in [20, 50, 100] {
         let seen = Load { interval_ms: Some(interval_ms), seconds: 3, ..Load::default() }.worst();
+
         // In each interval a flush and an uplink for each other node, and a few more while the round trip is not known.
         let intervals = 3_000 / u64::from(interval_ms);
         assert!(seen.messages <= intervals * 8 * 5 / 4 + 50, "{interval_ms} ms: {seen:?}");
@@ -211,51 +245,69 @@ fn an_adaptive_interval_adds_little_latency() {
 /// A quiescent cluster with very low latency and an adaptive interval.
 fn adaptive_cluster() -> Sim {
     let mut options = Options::new(Config { strategy: Strategy::Relay, ..Config::default() });
-    (options.limits, options.adaptive_interval) = (Some(Limits { values: 4_096, ..limits(NODES) }), true);
+    options.limits = Some(Limits { values: 4_096, ..limits(NODES) });
+    options.adaptive_interval = true;
     let mut sim = Sim::with_options(NODES, 1, Links { delay: Delay::Constant(200), ..NEAR }, options);
     sim.run_for_ms(1_000);
     sim
+}
+
+/// What one second of writes has caused.
+#[derive(Debug)]
+struct Second {
+    /// The writes that had reached all nodes a millisecond later.
+    prompt_writes: u64,
+    messages: u64,
 }
 
 #[test]
 fn light_load_skips_the_flush_wait_and_heavy_load_is_batched() {
     let mut sim = adaptive_cluster();
     let mut values = 0;
-    // Writes for one second. Returns how many writes had reached all nodes a millisecond later, and the number of
-    // messages.
     let mut load = |rate: u64| {
-        let (mut soon, sent) = (0, sim.counts().sent);
+        let sent_before = sim.counts().sent;
+        let mut prompt_writes = 0;
         for _ in 0..rate {
             values += 1;
             sim.with(values % NODES, |node, now| node.update(now, Change::Broadcast(Value::Int(values as i64))))
                 .unwrap();
             sim.run_for_ms(1);
-            soon += u64::from((0..NODES).all(|at| sim.node(at).store().set.len() == values));
+            if sim.nodes().all(|node| node.store().set.len() == values) {
+                prompt_writes += 1;
+            }
             sim.run_for_ms(1_000 / rate - 1);
         }
-        (soon, sim.counts().sent - sent)
+        Second { prompt_writes, messages: sim.counts().sent - sent_before }
     };
+
     let [_, light, heavy, _, light_again] = [100, 100, 1_000, 100, 100].map(&mut load);
+
     // Four messages bring a change to four nodes, and carry all acknowledgements.
-    assert!([light, light_again].iter().all(|(soon, sent)| *soon >= 90 && *sent <= 420), "{light:?}, {light_again:?}");
+    for second in [light, light_again] {
+        assert!(second.prompt_writes >= 90 && second.messages <= 420, "{second:?}");
+    }
     // Four uplinks and four flushes in each 8 ms, and some more until the load counts as heavy.
-    assert!(heavy.1 <= 1_100, "{heavy:?}");
+    assert!(heavy.messages <= 1_100, "{heavy:?}");
 }
 
 #[test]
 fn nodes_sleep_between_changes_under_light_load() {
     let mut sim = adaptive_cluster();
     let mut timers = 0;
+
     for value in 0..300 {
         sim.with(value % NODES, |node, now| node.update(now, Change::Broadcast(Value::Int(value as i64)))).unwrap();
         sim.run_for_ms(1);
         for at in 0..NODES {
             let sleeps_ms = sim.with(at, |node, now| node.poll_timeout().map(|wakeup| wakeup.at.ms_since(now.at)));
-            timers += usize::from(sleeps_ms.is_some_and(|ms| ms < 9));
+            if sleeps_ms.is_some_and(|ms| ms < 9) {
+                timers += 1;
+            }
         }
         sim.run_for_ms(9);
     }
-    assert!(timers <= 30, "{timers}");
+
+    assert!(timers <= 30, "{timers} timers were due before the next change");
 }
 
 #[test]
@@ -287,6 +339,7 @@ fn reordered_messages_add_no_delay() {
 fn all_nodes_catch_up_immediately_after_a_10_s_partition() {
     const CUT: &[(u64, Event)] = &[(1_000, Event::CutOff(4)), (11_000, Event::Heal)];
     assert_soon(&Load { seconds: 13, events: CUT, ..Load::default() });
+
     const RELAY: &[(u64, Event)] = &[(1_000, Event::CutOff(0)), (11_000, Event::Heal)];
     assert_soon(&Load { seconds: 13, events: RELAY, ..Load::default() });
 }
@@ -296,6 +349,7 @@ fn all_nodes_catch_up_immediately_after_a_10_s_partition() {
 fn a_restart_during_another_nodes_return_adds_no_delay() {
     const BOTH: &[(u64, Event)] = &[(1_000, Event::CutOff(4)), (11_000, Event::Heal), (11_000, Event::Restart(1))];
     assert_soon(&Load { seconds: 13, events: BOTH, ..Load::default() });
+
     const RELAY: &[(u64, Event)] = &[(1_000, Event::CutOff(4)), (11_000, Event::Heal), (11_000, Event::Restart(0))];
     assert_soon(&Load { seconds: 13, events: RELAY, ..Load::default() });
 }

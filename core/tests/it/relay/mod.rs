@@ -25,12 +25,15 @@ const RELAY: Config = Config {
     durable: false,
 };
 
+/// Runs operations under partitions, and asserts that the cluster then converges and falls silent.
 fn survive_with(mut sim: Sim, seed: u64, ops: u64) {
     let total = abuse(&mut sim, ops, 40_000, |rng| rng.below(3));
+
     sim.heal();
     sim.converge(120_000);
     sim.assert_equal_states();
     assert_eq!(sim.node(0).store().counter.value(), total, "seed {seed}");
+
     sim.fall_silent_despite_loss();
     sim.assert_equal_states();
 }
@@ -73,9 +76,12 @@ fn nodes_with_one_known_peer_survive_network_faults() {
 fn mixed_strategies_survive_network_faults() {
     for_seeds(sample(100), |seed| {
         let mut sim = Sim::new(5, seed, HOSTILE, RELAY);
+
+        // The bits of the seed select the nodes that use `rumor`.
         for at in (0..5).filter(|at| seed >> at & 1 == 1) {
             sim.ask(at, r#""type":"configure","strategy":"rumor""#);
         }
+
         survive_with(sim, seed, 120);
     });
 }
@@ -86,6 +92,7 @@ fn switching_strategy_at_runtime_loses_nothing() {
         let mut sim = Sim::new(5, seed, HOSTILE, RELAY);
         let mut rng = Rng::new(seed);
         let mut total = 0;
+
         for op in 0..150 {
             sim.run_for_ms(40);
             total += operate(&mut sim, &mut rng, op);
@@ -94,6 +101,7 @@ fn switching_strategy_at_runtime_loses_nothing() {
                 sim.ask(rng.below(5) as usize, &format!(r#""type":"configure","strategy":"{name}""#));
             }
         }
+
         sim.converge(120_000);
         sim.assert_equal_states();
         assert_eq!(sim.node(0).store().counter.value(), total, "seed {seed}");
@@ -109,6 +117,7 @@ fn the_same_seed_produces_the_same_bytes() {
         sim.run_for_ms(10_000);
         (sim.fingerprint(), sim.counts().sent)
     };
+
     assert_eq!(history(7), history(7));
     assert_ne!(history(7), history(8));
 }
@@ -117,33 +126,43 @@ fn the_same_seed_produces_the_same_bytes() {
 fn a_quiet_cluster_stays_quiet() {
     let mut sim = Sim::new(25, 3, CALM, RELAY);
     sim.run_for_ms(10_000);
-    sim.ask(4, r#""type":"broadcast","message":1"#);
+    sim.broadcast(4, 1);
     sim.converge(10_000);
     sim.fall_silent(20_000);
-    let sent = sim.counts().sent;
-    sim.run_for_ms(3_600_000);
-    assert_eq!(sim.counts().sent, sent);
+
+    assert_eq!(sim.count_messages_for_ms(3_600_000), 0);
     assert!(sim.nodes().all(rumormill_core::Member::is_settled));
 }
 
-/// Load of 100 operations per second, half broadcasts and half reads. Returns the messages per operation, and the
-/// milliseconds to the last message.
-fn load(sim: &mut Sim, seed: u64, secs: u64) -> (f64, u64) {
+/// What a load has cost.
+struct Cost {
+    messages_per_op: f64,
+    /// The time from the end of the load to the last message.
+    last_message_ms: u64,
+}
+
+/// Applies 100 operations per second, half broadcasts and half reads, and waits for silence.
+fn load(sim: &mut Sim, seed: u64, secs: u64) -> Cost {
     let mut rng = Rng::new(seed);
     let nodes = sim.len() as u64;
-    let (mut op, start) = (0, sim.now_us());
+    let mut op = 0;
+    let start = sim.now_us();
     while sim.now_us() < start + secs * 1_000_000 {
         let due = sim.now_us() + rng.below(20_000);
         sim.run_until(due);
         op += 1;
         if rng.chance(500) {
-            sim.ask((op % nodes) as usize, &format!(r#""type":"broadcast","message":{op}"#));
+            sim.broadcast((op % nodes) as usize, op);
         }
     }
+
     let end = sim.now_us();
     sim.converge(5_000);
     sim.fall_silent(20_000);
-    (sim.counts().sent as f64 / (op + nodes) as f64, (sim.last_sent_us() - end) / 1_000)
+
+    // Maelstrom ends with a read on each node.
+    let ops = op + nodes;
+    Cost { messages_per_op: sim.counts().sent as f64 / ops as f64, last_message_ms: (sim.last_sent_us() - end) / 1_000 }
 }
 
 #[test]
@@ -152,11 +171,13 @@ fn twenty_five_nodes_at_rate_100_meet_the_targets() {
     for seed in 0..5 {
         for (interval_ms, max) in [(460, 1.0), (1_730, 0.38)] {
             let mut sim = Sim::new(25, seed, CALM, Config { gossip_interval_ms: Some(interval_ms), ..RELAY });
-            let (per_op, last_ms) = load(&mut sim, seed, 20);
+            let Cost { messages_per_op, last_message_ms } = load(&mut sim, seed, 20);
+
             eprintln!(
-                "seed {seed}, {interval_ms} ms: {per_op:.3} messages per operation, last message {last_ms} ms after"
+                "seed {seed}, {interval_ms} ms: {messages_per_op:.3} messages per op, last after {last_message_ms} ms"
             );
-            assert!(per_op <= max && last_ms <= 3_000 + u64::from(interval_ms));
+            assert!(messages_per_op <= max);
+            assert!(last_message_ms <= 3_000 + u64::from(interval_ms));
         }
     }
 }
@@ -166,10 +187,11 @@ fn two_consecutive_restarts_lose_no_sent_data() {
     for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, CALM, RELAY);
         let mut rng = Rng::new(seed);
+
         for op in 0..60 {
             let at = rng.below(5) as usize;
-            sim.ask(at, &format!(r#""type":"broadcast","message":{op}"#));
-            sim.ask(at, r#""type":"add","delta":1"#);
+            sim.broadcast(at, op);
+            sim.add(at, 1);
             sim.run_for_ms(2_000);
             if op % 20 == 10 {
                 let victim = if seed % 2 == 0 { 0 } else { rng.below(5) as usize };
@@ -180,6 +202,7 @@ fn two_consecutive_restarts_lose_no_sent_data() {
                 }
             }
         }
+
         sim.converge(20_000);
         sim.assert_equal_states();
         assert_eq!(sim.node(2).store().counter.value(), 60, "seed {seed}");
@@ -192,11 +215,15 @@ fn two_consecutive_restarts_lose_no_sent_data() {
 fn a_restart_in_a_quiet_cluster_catches_up_despite_loss() {
     for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, CALM, RELAY);
-        (0..20).for_each(|value| drop(sim.ask(value % 5, &format!(r#""type":"broadcast","message":{value}"#))));
+        for value in 0..20 {
+            sim.broadcast(value % 5, value);
+        }
         sim.converge(20_000);
         sim.fall_silent(60_000);
+
         *sim.links_mut() = HOSTILE;
         sim.restart((seed % 5) as usize, None);
+
         sim.converge(120_000);
         sim.assert_equal_states();
         sim.fall_silent_despite_loss();
@@ -209,21 +236,23 @@ fn probes_of_a_dead_member_back_off_from_twice_a_second() {
         let mut sim = Sim::new(5, 11, CALM, RELAY);
         sim.run_for_ms(2_000);
         sim.partition(&[dead]);
-        sim.ask(1, r#""type":"broadcast","message":1"#);
-        sim.ask(2, r#""type":"add","delta":1"#);
+        sim.broadcast(1, 1);
+        sim.add(2, 1);
         sim.run_for_ms(60_000);
-        let before = sim.counts().sent;
-        let max = sim.sent_by();
+
+        let before = sim.sent_by();
         sim.run_for_ms(600_000);
-        let late: Vec<u64> = sim.sent_by().iter().zip(&max).map(|(now, before)| now - before).collect();
-        eprintln!("{dead} dead: {} messages in 600 s, by node {late:?}", sim.counts().sent - before);
+        let late: Vec<u64> = sim.sent_by().iter().zip(&before).map(|(now, before)| now - before).collect();
+        eprintln!("{dead} dead: {} messages in 600 s, by node {late:?}", late.iter().sum::<u64>());
+
         // Every 30 s, plus or minus a quarter, each node probes the dead node and either sends a random digest or polls
         // the root. The root answers three of them.
-        let root = usize::from(dead == 0);
-        assert!(
-            late.iter().enumerate().all(|(at, late)| *late <= if at == root { 5 } else { 2 } * 600 / 22),
-            "{late:?}"
-        );
+        let root = if dead == 0 { 1 } else { 0 };
+        for (at, sent) in late.iter().enumerate() {
+            let per_round = if at == root { 5 } else { 2 };
+            assert!(*sent <= per_round * 600 / 22, "{late:?}");
+        }
+
         sim.heal();
         sim.converge(60_000);
         sim.fall_silent(60_000);
@@ -245,9 +274,7 @@ fn nodes_back_off_beside_a_dead_member_on_links_far_slower_than_assumed() {
             busy(&mut sim, &mut Rng::new(seed), 10_000);
             sim.run_for_ms(600_000);
 
-            let before = sim.counts().sent;
-            sim.run_for_ms(600_000);
-            let sent = sim.counts().sent - before;
+            let sent = sim.count_messages_for_ms(600_000);
             // Each of three nodes sends at most a probe, a digest and an answer every 30 s, plus or minus a quarter.
             assert!(sent <= 3 * 3 * 600 / 22, "seed {seed}, {delay_ms} ms: {sent} messages");
         }
@@ -259,11 +286,13 @@ fn offers_to_a_full_member_back_off() {
     let mut sim = Sim::new(5, 17, CALM, RELAY);
     let full = Limits { values: 10, ..limits(5) };
     sim.replace(4, full);
-    (0..30).for_each(|value| drop(sim.ask(value % 4, &format!(r#""type":"broadcast","message":{value}"#))));
+    for value in 0..30 {
+        sim.broadcast(value % 4, value);
+    }
     sim.run_for_ms(600_000);
     assert_eq!(sim.node(4).store().set.len(), 10);
-    let before = sim.counts().sent;
-    sim.run_for_ms(600_000);
+
+    let sent = sim.count_messages_for_ms(600_000);
 
     // A pull is a request, the missing entries and their acknowledgement. The full node pulls its gaps from each of
     // four peers every 64 timeouts of 300 ms.
@@ -272,28 +301,30 @@ fn offers_to_a_full_member_back_off() {
     // second one from the relay.
     let periodic_messages = (2 * 3 + 5 * 2) * 600 / 30;
     let max = gap_messages + periodic_messages;
-    assert!(sim.counts().sent - before <= max, "{} messages, {max} allowed", sim.counts().sent - before);
+    assert!(sent <= max, "{sent} messages, {max} allowed");
     assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 30));
 }
 
-/// The limit on messages per second from a node to one peer, with T = 460 ms and a round trip of 200 ms. docs/internals/relay.md
-/// derives a bound of 28. At most 9 are observed; there were 26 before the rule *pacing*.
+/// The limit on messages per second from a node to one peer, with T = 460 ms and a round trip of 200 ms.
+/// docs/internals/relay.md derives a bound of 28. At most 9 are observed.
 const LINK_MAX: usize = 12;
 
 #[test]
 fn no_fault_causes_a_storm() {
     let nodes = 25;
     let mut rng = Rng::new(21);
-    let (mut link, mut node) = (0, 0);
+    let mut link = 0;
+    let mut node = 0;
     for seed in 0..sample(12) {
         let lossy = Links { loss: 0.1, ..CALM };
         let mut sim = Sim::new(nodes, seed, if seed % 3 == 0 { lossy } else { CALM }, RELAY);
         sim.keep_log();
+
         // Partitions of all lengths, in one direction or both, with and without the relay. Some end just as suspicion
         // starts.
         for step in 0..12 {
             let side: Vec<usize> = (0..nodes).filter(|at| *at == step % 3 || rng.chance(200)).collect();
-            sim.cut(&side, rng.chance(500));
+            sim.partition_or_mute(&side, &mut rng, 500);
             let ms = 300 + rng.below(2_500);
             busy(&mut sim, &mut rng, ms);
             if rng.chance(700) {
@@ -304,9 +335,11 @@ fn no_fault_causes_a_storm() {
             }
             busy(&mut sim, &mut rng, 200);
         }
+
         link = link.max(sim.worst_second(|from, to| (from, to)));
         node = node.max(sim.worst_second(|from, _| from));
     }
+
     eprintln!("in the worst second: {link} messages from one node to another, {node} from one node");
     assert!(link <= LINK_MAX && node <= LINK_MAX * (nodes - 1), "{link} on a link, {node} from a node");
 }
@@ -317,8 +350,9 @@ fn busy(sim: &mut Sim, rng: &mut Rng, ms: u64) {
     while sim.now_us() < end {
         let due = sim.now_us() + rng.below(40_000);
         sim.run_until(due);
-        let (at, value) = (rng.below(sim.len() as u64) as usize, sim.now_us());
-        sim.ask(at, &format!(r#""type":"broadcast","message":{value}"#));
+        let at = rng.below(sim.len() as u64) as usize;
+        let value = sim.now_us();
+        sim.broadcast(at, value);
     }
 }
 
@@ -329,9 +363,10 @@ fn uplinks_that_wait_for_the_relays_digest_are_paced() {
     sim.keep_log();
     // Soon there are too many changes to send them to a relay whose state is unknown.
     for value in 0..4_000 {
-        sim.ask(1, &format!(r#""type":"broadcast","message":{value}"#));
-        sim.run_for_ms(u64::from(value >= 2_000));
+        sim.broadcast(1, value);
+        sim.run_for_ms(if value < 2_000 { 0 } else { 1 });
     }
+
     let link = sim.worst_second(|from, to| (from, to));
     assert!(link <= LINK_MAX, "{link} on a link");
 }
@@ -341,36 +376,47 @@ fn the_relay_role_rotates_without_a_burst() {
     let near = Links { delay: Delay::Constant(10_000), ..CALM };
     let mut sim = Sim::new(10, 4, near, Config { gossip_interval_ms: Some(100), ..RELAY });
     let mut rng = Rng::new(4);
-    let (mut op, mut busiest_second, mut total) = (0_u64, 0, 0);
+
+    let mut op = 0_u64;
+    let mut busiest_second = 0;
+    let mut total = 0;
+
     // 64 flushes take 6.4 s, so every node is the relay once.
     for _ in 0..70 {
         let before = sim.counts().sent;
         for _ in 0..100 {
             sim.run_for_ms(10);
             op += 1;
-            sim.ask(rng.below(10) as usize, &format!(r#""type":"broadcast","message":{op}"#));
+            sim.broadcast(rng.below(10) as usize, op);
         }
         busiest_second = busiest_second.max(sim.counts().sent - before);
         total = sim.counts().sent;
     }
+
     let max = *sim.sent_by().iter().max().unwrap();
     eprintln!("{total} messages, {max} by the busiest node, {busiest_second} in the busiest second");
     // The first two nodes together are the relay for 13 of the 70 s.
     assert!(max * 4 < total, "{:?}", sim.sent_by());
+    // No second has 20 % more messages than the mean.
     assert!(busiest_second * 70 * 10 < total * 12);
+
     sim.converge(2_000);
     sim.fall_silent(20_000);
 }
 
 #[test]
 fn a_root_with_few_known_peers_sends_few_duplicates() {
-    let longest_line = |known_peers| {
-        let config = RELAY;
-        let mut sim = Sim::with_limits(40, 9, CALM, config, Limits { known_peers, ..limits(40) });
+    let run = |known_peers| {
+        let mut sim = Sim::with_limits(40, 9, CALM, RELAY, Limits { known_peers, ..limits(40) });
         load(&mut sim, 9, 20);
-        (sim.counts().sent, sim.take_longest())
+        sim
     };
-    let (all, few) = (longest_line(40), longest_line(2));
-    eprintln!("messages and bytes of the longest: {all:?} with all peers known in detail, {few:?} with two");
-    assert!(few.0 * 20 < all.0 * 21 && few.1 * 2 < all.1 * 3);
+
+    let mut all = run(40);
+    let mut few = run(2);
+
+    let [messages_all, messages_few] = [all.counts().sent, few.counts().sent];
+    assert!(messages_few * 20 < messages_all * 21, "5 % more messages are allowed: {messages_few}, {messages_all}");
+    let [longest_all, longest_few] = [all.take_longest(), few.take_longest()];
+    assert!(longest_few * 2 < longest_all * 3, "50 % longer messages are allowed: {longest_few}, {longest_all}");
 }

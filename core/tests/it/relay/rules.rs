@@ -16,7 +16,9 @@ fn sim(seed: u64, links: Links, without: Option<Rule>) -> Sim {
 fn slow_sim(seed: u64, links: Links, without: Option<Rule>, interval_ms: u32) -> Sim {
     let config = Config { strategy: Strategy::Relay, gossip_interval_ms: Some(interval_ms), ..Config::default() };
     let mut sim = Sim::new(NODES, seed, links, config);
-    without.into_iter().for_each(|rule| sim.switch_off(&[rule]));
+    if let Some(rule) = without {
+        sim.switch_off(&[rule]);
+    }
     sim
 }
 
@@ -30,7 +32,7 @@ fn load(sim: &mut Sim, rng: &mut Rng, ms: u64) -> usize {
         ops += 1;
         if rng.chance(500) {
             let value = sim.now_us();
-            sim.ask(ops % NODES, &format!(r#""type":"broadcast","message":{value}"#));
+            sim.broadcast(ops % NODES, value);
         }
     }
     ops
@@ -40,8 +42,8 @@ fn load(sim: &mut Sim, rng: &mut Rng, ms: u64) -> usize {
 fn cut_to_a_ring(sim: &mut Sim) {
     let reach = NODES / 4 + 1;
     let mut place: Vec<usize> = (0..NODES).collect();
-    let mut rng = Rng::new(sim.rng.0);
-    (1..NODES).rev().for_each(|at| place.swap(at, rng.below(at as u64 + 1) as usize));
+    Rng::new(sim.rng.0).shuffle(&mut place);
+
     for a in 0..NODES {
         for b in 0..NODES {
             let apart = (a + NODES - b) % NODES;
@@ -54,13 +56,16 @@ fn cut_to_a_ring(sim: &mut Sim) {
 
 /// Returns the messages per operation over several seeds: 6 s of load, 10 s of load with a fault, then quiescence.
 fn messages_per_op(links: Links, without: Option<Rule>, fault: impl Fn(&mut Sim)) -> f64 {
-    let (mut sent, mut ops) = (0, 0);
+    let mut sent = 0;
+    let mut ops = 0;
     for seed in 0..8 {
         let mut sim = sim(seed, links, without);
         let mut rng = Rng::new(seed);
         ops += load(&mut sim, &mut rng, 6_000);
+
         fault(&mut sim);
         ops += load(&mut sim, &mut rng, 10_000);
+
         sim.heal();
         sim.run_for_ms(10_000);
         sent += sim.counts().sent;
@@ -72,6 +77,7 @@ fn messages_per_op(links: Links, without: Option<Rule>, fault: impl Fn(&mut Sim)
 fn costs_more_without(rule: Rule, at_least: f64, links: Links, fault: impl Fn(&mut Sim)) {
     let with = messages_per_op(links, None, &fault);
     let without = messages_per_op(links, Some(rule), &fault);
+
     eprintln!("{rule:?}: {with:.3} messages per operation with the rule, {without:.3} without");
     assert!(without > at_least * with, "{rule:?}: {with:.3} with, {without:.3} without");
 }
@@ -93,6 +99,7 @@ fn without_pacing_every_value_is_sent_to_a_dead_relay() {
         let mut sim = slow_sim(seed, CALM, without, 1_730);
         let mut rng = Rng::new(seed);
         load(&mut sim, &mut rng, 6_000);
+
         sim.partition(&[0]);
         let before = sim.counts().sent;
         load(&mut sim, &mut rng, 3_000);
@@ -101,7 +108,8 @@ fn without_pacing_every_value_is_sent_to_a_dead_relay() {
     // The saving depends on how many broadcasts a seed draws in those 3 s.
     let total = |without| (0..8).map(|seed| sent_up(seed, without)).sum::<u64>();
 
-    let (with, without) = (total(None), total(Some(Rule::Pacing)));
+    let with = total(None);
+    let without = total(Some(Rule::Pacing));
     eprintln!("messages in the 3 s after the relay is gone: {with} with pacing, {without} without");
     assert!(100 * without > 135 * with);
 }
@@ -135,12 +143,14 @@ fn without_probes_a_partitioned_relay_does_not_return() {
         let mut sim = sim(1, CALM, without);
         let mut rng = Rng::new(1);
         load(&mut sim, &mut rng, 4_000);
+
         sim.partition(&[0]);
         load(&mut sim, &mut rng, 6_000);
         sim.heal();
         sim.run_for_ms(60_000);
         sim.is_converged()
     };
+
     assert!(converges(None));
     assert!(!converges(Some(Rule::Probes)), "without probes the relay should not return");
 }
@@ -153,10 +163,12 @@ fn without_random_digests_two_roots_diverge_under_load() {
             let mut sim = sim(seed, CALM, without);
             let mut rng = Rng::new(seed);
             load(&mut sim, &mut rng, 3_000);
+
             // Every other node reaches both, and is the child of one of them.
             sim.cuts_mut().add(0, 1);
             sim.cuts_mut().add(1, 0);
             load(&mut sim, &mut rng, 10_000);
+
             // The difference fluctuates, so it is sampled 20 times.
             let sample = |_| {
                 load(&mut sim, &mut rng, 500);
@@ -167,7 +179,10 @@ fn without_random_digests_two_roots_diverge_under_load() {
         };
         (0..10).map(behind).sum()
     };
-    let (with, without) = (apart(None) / 200, apart(Some(Rule::RandomDigests)) / 200);
+
+    // Ten seeds with twenty samples each.
+    let with = apart(None) / 200;
+    let without = apart(Some(Rule::RandomDigests)) / 200;
     eprintln!("values by which nodes differ under load, mean: {with} with random digests, {without} without");
     // The difference is small, because a lagging node eventually requests the missing entries.
     assert!(5 * without > 6 * with);
@@ -179,16 +194,19 @@ fn the_last_changes_cross_a_partial_partition_in_seconds() {
         let config = Config { strategy: Strategy::Relay, gossip_interval_ms: Some(100), ..Config::default() };
         let mut sim = Sim::new(5, seed, CALM, config);
         sim.run_for_ms(5_000);
+
         // Only n2 reaches both sides.
         for (one, other) in [(0, 3), (0, 4), (1, 3), (1, 4)] {
             sim.cuts_mut().add(one, other);
             sim.cuts_mut().add(other, one);
         }
         sim.run_for_ms(15_000);
-        sim.ask(0, r#""type":"broadcast","message":1"#);
-        sim.ask(4, r#""type":"broadcast","message":2"#);
+
+        sim.broadcast(0, 1);
+        sim.broadcast(4, 2);
         sim.converge(600_000)
     };
+
     let mut times: Vec<u64> = (0..200).map(crossed_ms).collect();
     times.sort_unstable();
     eprintln!("everywhere after {} ms in the median, {} ms at most", times[100], times[199]);
@@ -202,38 +220,45 @@ fn without_echo_checks_a_lost_value_waits_for_quiescence() {
         load(&mut sim, &mut Rng::new(6), 4_000);
         sim.converge(5_000);
         sim.fall_silent(10_000);
+
         // n7 misses a flush, and just before the next one its own uplink is lost.
         sim.cuts_mut().add(0, 7);
-        sim.ask(0, r#""type":"broadcast","message":1"#);
+        sim.broadcast(0, 1);
         sim.run_for_ms(400);
-        sim.ask(0, r#""type":"broadcast","message":2"#);
+        sim.broadcast(0, 2);
+
         sim.heal();
         sim.cuts_mut().add(7, 0);
         let before = sim.traffic()[7].sent;
-        sim.ask(7, r#""type":"broadcast","message":3"#);
+        sim.broadcast(7, 3);
         sim.run_for_ms(10);
         assert_eq!(sim.traffic()[7].sent, before + 1);
         sim.heal();
+
         // The next flush shows n7 that it missed one. It sends a request, which the response echoes.
         sim.converge(120_000)
     };
-    let (with, without) = (caught_up_ms(None), caught_up_ms(Some(Rule::HiddenLoss)));
+
+    let with = caught_up_ms(None);
+    let without = caught_up_ms(Some(Rule::HiddenLoss));
     eprintln!("a value that was lost is everywhere after {with} ms, {without} ms without the rule");
     assert!(without > with * 3 / 2);
 }
 
 #[test]
 fn without_gap_requests_lost_entries_wait_for_a_deadline() {
-    let caught_up_ms = |without| -> u64 {
-        (0..20)
-            .map(|seed| {
-                let mut sim = sim(seed, LOSS, without);
-                load(&mut sim, &mut Rng::new(seed), 6_000);
-                sim.converge(120_000)
-            })
-            .sum()
+    let caught_up_ms = |without| {
+        let mut total_ms = 0;
+        for seed in 0..20 {
+            let mut sim = sim(seed, LOSS, without);
+            load(&mut sim, &mut Rng::new(seed), 6_000);
+            total_ms += sim.converge(120_000);
+        }
+        total_ms
     };
-    let (with, without) = (caught_up_ms(None) / 20, caught_up_ms(Some(Rule::Gaps)) / 20);
+
+    let with = caught_up_ms(None) / 20;
+    let without = caught_up_ms(Some(Rule::Gaps)) / 20;
     eprintln!("converged after the load, mean: {with} ms with questions for gaps, {without} ms without");
     assert!(without > with * 3 / 2);
 }
@@ -243,14 +268,16 @@ fn without_stable_a_flush_lost_with_its_relay_stays_lost() {
     let converges = |without| {
         let mut sim = sim(5, CALM, without);
         sim.run_for_ms(5_000);
+
         sim.cuts_mut().add(0, 3);
-        sim.ask(0, r#""type":"broadcast","message":1"#);
+        sim.broadcast(0, 1);
         // The flush reaches all nodes but n3. Then the relay is partitioned.
         sim.run_for_ms(150);
         sim.partition(&[0]);
         sim.run_for_ms(60_000);
         sim.nodes().skip(1).all(|node| node.digest() == sim.node(1).digest())
     };
+
     assert!(converges(None));
     assert!(!converges(Some(Rule::StableWord)), "without `stable` the lost flush should go unnoticed");
 }
@@ -262,12 +289,14 @@ fn without_takeover_a_new_relay_retransmits_everything() {
         let mut rng = Rng::new(2);
         load(&mut sim, &mut rng, 20_000);
         sim.take_longest();
+
         sim.partition(&[0]);
         load(&mut sim, &mut rng, 6_000);
         sim.take_longest()
     };
-    let (with, without) = (longest_line(None), longest_line(Some(Rule::TakeOver)));
+
+    let with = longest_line(None);
+    let without = longest_line(Some(Rule::TakeOver));
     eprintln!("longest message after the relay is gone: {with} bytes, {without} without taking over");
-    // The difference is small, because a lagging node eventually requests the missing entries.
     assert!(5 * without > 6 * with);
 }
