@@ -15,7 +15,8 @@ const LINK_US: u64 = 40_000;
 /// The options of the service.
 fn service() -> Options {
     let mut options = Options::new(Config { strategy: Strategy::Relay, ..Config::default() });
-    (options.adaptive_interval, options.fast_transfers) = (true, true);
+    options.adaptive_interval = true;
+    options.fast_transfers = true;
     options
 }
 
@@ -24,18 +25,26 @@ fn cluster(sites: &[u64], released: &[usize], seed: u64, mut options: Options) -
     let nodes = sites.len();
     options.limits = Some(Limits { values: 1 << 16, dense_values: 1 << 16, ..limits(nodes) });
     let mut sim = Sim::with_options(nodes, seed, Links { delay: Delay::Constant(LOCAL_US), ..CALM }, options);
+
     let extra_us = |from: usize, to: usize| if sites[from] == sites[to] { 0 } else { LINK_US };
     for at in 0..nodes {
         if released.contains(&at) {
             let mut options = options;
-            (options.adaptive_interval, options.fast_transfers) = (false, false);
+            options.adaptive_interval = false;
+            options.fast_transfers = false;
             options.config.gossip_interval_ms = Some(8);
             sim.start_with(at, options);
         }
-        (0..nodes).for_each(|to| sim.set_extra_delay(at, to, extra_us(at, to)));
+        for to in 0..nodes {
+            sim.set_extra_delay(at, to, extra_us(at, to));
+        }
     }
-    (0..nodes).for_each(|at| drop(sim.ask(at, r#""type":"read""#)));
+
+    for at in 0..nodes {
+        sim.ask(at, r#""type":"read""#);
+    }
     sim.fall_silent(30_000);
+
     for at in 0..nodes {
         let round_trip_us = |id: &str| Some(2 * (LOCAL_US + extra_us(at, id[1..].parse().ok()?)));
         sim.with(at, |node, now| node.set_round_trips(now, round_trip_us));
@@ -47,7 +56,9 @@ fn cluster(sites: &[u64], released: &[usize], seed: u64, mut options: Options) -
 /// Blocks all links except those in `working`.
 fn keep_links(sim: &mut Sim, working: &[(usize, usize)]) {
     let nodes = sim.len();
-    (0..nodes).for_each(|at| sim.partition(&[at]));
+    for at in 0..nodes {
+        sim.partition(&[at]);
+    }
     for &(one, other) in working {
         sim.cuts_mut().remove(one, other);
         sim.cuts_mut().remove(other, one);
@@ -58,12 +69,17 @@ fn keep_links(sim: &mut Sim, working: &[(usize, usize)]) {
 /// links, and with links that work in one direction only.
 fn break_links(sim: &mut Sim, rng: &mut Rng, live: &[usize]) {
     let mut order = live.to_vec();
-    (1..order.len()).rev().for_each(|at| order.swap(at, rng.below(at as u64 + 1) as usize));
+    rng.shuffle(&mut order);
+
     let is_chain = rng.chance(500);
-    let parent = |at: usize| (order[at], order[if is_chain { at - 1 } else { rng.below(at as u64) as usize }]);
-    let tree: Vec<_> = (1..order.len()).map(parent).collect();
+    let mut tree = Vec::new();
+    for at in 1..order.len() {
+        let parent = if is_chain { at - 1 } else { rng.below(at as u64) as usize };
+        tree.push((order[at], order[parent]));
+    }
     keep_links(sim, &tree);
-    let per_mille = [0, 0, 200, 500, 900][rng.below(5) as usize];
+
+    let per_mille = rng.pick(&[0, 0, 200, 500, 900]);
     for (&from, &to) in live.iter().flat_map(|from| live.iter().map(move |to| (from, to))) {
         if rng.chance(per_mille) {
             sim.cuts_mut().remove(from, to);
@@ -71,31 +87,38 @@ fn break_links(sim: &mut Sim, rng: &mut Rng, live: &[usize]) {
     }
 }
 
+/// Broadcasts a value that no other write has, and returns the sequence number of the change.
 fn write(sim: &mut Sim, at: usize) -> u64 {
     let change = Change::Broadcast(Value::Int((sim.node(at).replica().own_seq() * 32) as i64 + at as i64));
     sim.with(at, |node, now| node.update(now, change)).unwrap().unwrap().seq
 }
 
-/// How many of the changes of `writer` are on node `at`.
-fn frontier(sim: &Sim, at: usize, writer: usize) -> u64 {
-    let rows = &sim.node(at).replica().causality.rows;
-    rows.find(sim.node(writer).me(), sim.node(writer).incarnation()).map_or(0, |row| rows.get(row).frontier)
+/// A write that some readers are still missing.
+struct PendingWrite {
+    writer: usize,
+    seq: u64,
+    step: u64,
 }
 
 /// Makes `count` writes, `STEP_MS` apart, on the `writers` in turn. Returns the longest time until a write had reached
 /// all `readers`.
 fn slowest_write_ms(sim: &mut Sim, writers: &[usize], count: u64, readers: &[usize]) -> u64 {
-    let (mut pending, mut slowest_ms) = (Vec::new(), 0);
+    let mut pending = Vec::new();
+    let mut slowest_ms = 0;
+
     for step in 0.. {
         if step < count {
             let writer = writers[step as usize % writers.len()];
-            pending.push((writer, write(sim, writer), step));
+            let seq = write(sim, writer);
+            pending.push(PendingWrite { writer, seq, step });
         }
-        let Some(&(writer, _, since)) = pending.first() else { break };
+
+        let Some(&PendingWrite { writer, step: since, .. }) = pending.first() else { break };
         slowest_ms = slowest_ms.max((step + 1 - since) * STEP_MS);
         assert!(slowest_ms <= LIMIT_MS, "a write on n{writer} should reach all readers in time: {}", sim.summary());
+
         sim.run_for_ms(STEP_MS);
-        pending.retain(|&(writer, seq, _)| readers.iter().any(|at| frontier(sim, *at, writer) < seq));
+        pending.retain(|write| readers.iter().any(|at| sim.frontier(*at, write.writer) < write.seq));
     }
     slowest_ms
 }
@@ -108,6 +131,7 @@ fn a_node_without_writers_is_reached_through_a_third_node() {
     for (options, writer, count) in [(service(), 0, 1), (service(), 1, 1), (service(), 0, 300), (fixed, 0, 1)] {
         let mut sim = cluster(&[0; 3], &[], 1, options);
         keep_links(&mut sim, &[(0, 1), (1, 2)]);
+
         let slowest_ms = slowest_write_ms(&mut sim, &[writer], count, &[0, 1, 2]);
         assert!(slowest_ms <= 4_000, "{count} writes on n{writer}: {slowest_ms} ms");
     }
@@ -122,22 +146,27 @@ fn writes_cross_every_connected_network_in_time() {
         let sites: Vec<u64> = (0..nodes).map(|_| rng.below(1 + seed % 3)).collect();
         let mut sim = cluster(&sites, &[], seed, service());
         let all: Vec<usize> = (0..nodes).collect();
+
         // Rotates the relay role.
         slowest_write_ms(&mut sim, &all, 1 + rng.below(2) * rng.below(200), &all);
+
         for _ in 0..3 {
-            sim.run_for_ms([0, 5_000, 600_000][rng.below(3) as usize]);
+            sim.run_for_ms(rng.pick(&[0, 5_000, 600_000]));
+            // In three of four rounds, this is no node.
             let dead = rng.below(4 * nodes as u64) as usize;
             let live: Vec<usize> = all.iter().copied().filter(|at| *at != dead).collect();
             break_links(&mut sim, &mut rng, &live);
+
             for _ in 0..2 {
                 let writers: Vec<usize> =
                     (0..=rng.below(3)).map(|_| live[rng.below(64) as usize % live.len()]).collect();
                 let count = if rng.chance(700) { 1 } else { 240 };
                 let ms = slowest_write_ms(&mut sim, &writers, count, &live);
                 slowest_ms.fetch_max(ms, std::sync::atomic::Ordering::Relaxed);
-                sim.run_for_ms([0, 2_000, 600_000][rng.below(3) as usize]);
+                sim.run_for_ms(rng.pick(&[0, 2_000, 600_000]));
             }
         }
+
         sim.heal();
         sim.fall_silent(120_000);
         sim.assert_equal_states();
@@ -153,6 +182,7 @@ fn released_nodes_can_be_at_both_ends_of_a_path() {
             let mut sim = cluster(&[0; 4], released, 1, service());
             keep_links(&mut sim, &[(0, 1), (1, 2), (2, 3)]);
             slowest_write_ms(&mut sim, &[writer], count, &[0, 1, 2, 3]);
+
             sim.heal();
             sim.fall_silent(120_000);
             sim.assert_equal_states();
@@ -163,9 +193,11 @@ fn released_nodes_can_be_at_both_ends_of_a_path() {
 #[test]
 fn a_large_cluster_reaches_a_node_through_its_only_link() {
     let mut sim = cluster(&[0; 25], &[], 1, service());
+
     sim.partition(&[20]);
     sim.cuts_mut().remove(20, 21);
     sim.cuts_mut().remove(21, 20);
+
     slowest_write_ms(&mut sim, &[0], 1, &(0..25).collect::<Vec<_>>());
 }
 
@@ -175,8 +207,10 @@ fn polls_stop_under_load_when_the_links_recover() {
     let load = |sim: &mut Sim| _ = slowest_write_ms(sim, &all, 200, &all);
     let mut sim = cluster(&[0; 5], &[], 1, service());
     let before = messages_during(&mut sim, load);
+
     keep_links(&mut sim, &[(0, 1), (1, 2), (2, 3), (3, 4)]);
     load(&mut sim);
+
     sim.heal();
     load(&mut sim);
     let after = messages_during(&mut sim, load);
@@ -191,11 +225,14 @@ fn a_dead_member_causes_bounded_traffic() {
         let load = |sim: &mut Sim| _ = slowest_write_ms(sim, &live, 200, &live);
         let mut sim = cluster(&vec![0; nodes], &[], 1, service());
         let healthy = messages_during(&mut sim, load);
+
         sim.partition(&[nodes - 1]);
         load(&mut sim);
         let busy = messages_during(&mut sim, load);
+
         sim.run_for_ms(300_000);
-        let idle = messages_during(&mut sim, |sim| sim.run_for_ms(600_000));
+        let idle = sim.count_messages_for_ms(600_000);
+
         eprintln!("{nodes} nodes: {healthy} messages in 10 s, {busy} with a dead member, then {idle} in 600 s");
         // A node sends six polls and six replies per round: each 750 ms under load, and each 30 s when idle.
         assert!(busy <= healthy + nodes as u64 * 12 * 14);
@@ -207,17 +244,24 @@ fn a_dead_member_causes_bounded_traffic() {
 fn writes_are_fast_again_ten_seconds_after_all_nodes_have_stuttered() {
     const NODES: usize = 16;
     for_seeds(sample(3), |seed| {
-        let (mut sim, mut rng) = (cluster(&[0; NODES], &[], seed, service()), Rng::new(seed));
+        let mut sim = cluster(&[0; NODES], &[], seed, service());
+        let mut rng = Rng::new(seed);
+
         // As in the service, members have membership entries. A new relay then sends silent ones a notice.
         sim.let_members_change();
         for at in 1..NODES {
             let id = format!("n{at}");
-            sim.with(0, |node, now| node.forget(now, &id).and_then(|()| node.add_member(now, &id))).unwrap();
+            sim.with(0, |node, now| {
+                node.forget(now, &id).unwrap();
+                node.add_member(now, &id).unwrap();
+            });
             sim.run_for_ms(1_000);
         }
+
         let all: Vec<_> = (0..NODES).collect();
         let writers: Vec<_> = (0..500).map(|_| rng.below(NODES as u64) as usize).collect();
         assert!(slowest_write_ms(&mut sim, &writers, 100, &all) <= 4 * STEP_MS);
+
         // Each node runs for 30 ms between pauses of 100 to 800 ms.
         let mut resumes_at_ms = [0; NODES];
         for ms in (0..8_000).step_by(10) {
@@ -234,7 +278,10 @@ fn writes_are_fast_again_ten_seconds_after_all_nodes_have_stuttered() {
             }
             sim.run_for_ms(10);
         }
-        (0..NODES).for_each(|at| sim.resume(at));
+
+        for at in 0..NODES {
+            sim.resume(at);
+        }
         sim.run_for_ms(10_000);
         let slowest_ms = slowest_write_ms(&mut sim, &writers, 500, &all);
         assert!(slowest_ms <= 4 * STEP_MS, "a write took {slowest_ms} ms");

@@ -33,6 +33,7 @@ fn write(sim: &mut Sim, at: usize, number: i64) {
 /// Asserts that all nodes have all changes up to `last`, and that the last write has won.
 fn check(sim: &mut Sim, last: i64, how: &str) {
     let took_ms = sim.converge(5_000);
+
     for node in sim.nodes() {
         let store = node.store();
         for number in 1..=last {
@@ -42,6 +43,7 @@ fn check(sim: &mut Sim, last: i64, how: &str) {
         assert_eq!(store.map.get(Value::Text("last")).map(|(value, _)| value), Some(Value::Int(last)), "{how}");
         assert_eq!(store.counter.value(), last.into(), "{how}");
     }
+
     assert!(took_ms <= 2_000, "{how}: {took_ms} ms");
 }
 
@@ -59,10 +61,13 @@ fn writes_made_with_a_wrong_clock_replicate() {
         let mut sim = Sim::new(3, 1, CALM, Config { strategy, ..Config::default() });
         restart(&mut sim, 2, ahead_us);
         sim.run_for_ms(2_000);
+
         write(&mut sim, 2, 1);
         check(&mut sim, 1, &how);
+
         write(&mut sim, 0, 2);
         check(&mut sim, 2, &how);
+
         write(&mut sim, 2, 3);
         check(&mut sim, 3, &how);
     }
@@ -76,6 +81,7 @@ fn writes_made_after_a_clock_correction_replicate() {
         sim.run_for_ms(2_000);
         write(&mut sim, 2, 1);
         check(&mut sim, 1, &how);
+
         restart(&mut sim, 2, 0);
         sim.run_for_ms(2_000);
         write(&mut sim, 2, 2);
@@ -92,6 +98,7 @@ fn a_clock_jump_does_not_affect_other_nodes() {
             write(&mut sim, 2, number);
             check(&mut sim, number, &how);
         }
+
         // Only writes made with the wrong clock have wrong timestamps.
         for at in 0..3 {
             sim.with(at, |node, now| {
@@ -110,7 +117,9 @@ fn a_future_dated_key_can_be_rewritten_and_deleted_repeatedly() {
     one.join("n0", &["n0", "n1", "n2"]);
     let ahead = EPOCH_US + 3_600_000_000;
     one.receive("n2", &format!(r#""inc":1,"digest":{{"n2@1":2}},"data":[["n2@1",0,["w","k","late",{ahead}],7]]"#));
+
     assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["value"], "late");
+
     for round in 0..3 {
         one.ask(&format!(r#""type":"write","key":"k","value":{round}"#));
         assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["value"], json!(round));
@@ -119,6 +128,7 @@ fn a_future_dated_key_can_be_rewritten_and_deleted_repeatedly() {
         assert_eq!(one.ask(r#""type":"kv_delete","key":"k""#)["type"], "kv_delete_ok");
         assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["code"], 20);
     }
+
     let ts = one.ask(r#""type":"write","key":"other","value":1"#)["ts"].as_f64().unwrap();
     assert!(ts < (EPOCH_US / 1_000_000 + 10) as f64, "{ts}: other keys should get the current time");
 }

@@ -1,4 +1,4 @@
-//! Faults that every strategy has to survive: bad links, wrong clocks, malicious members, and past regressions.
+//! Faults that every strategy has to survive: bad links, wrong clocks, malicious members, restarts and full nodes.
 
 mod attacks;
 mod broken_links;

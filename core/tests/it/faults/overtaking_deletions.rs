@@ -165,14 +165,17 @@ fn a_tombstone_outlasts_a_check_in_that_started_before_its_gap_closed() {
         sim.heal();
 
         // Constant writes keep the nodes from converging.
-        let purged_after = (0..1_000).find_map(|_| {
+        let mut check_ins_at_purge = None;
+        for _ in 0..1_000 {
             update(&mut sim, 1, write(OTHER_KEY));
             sim.run_for_ms(20);
+            if sim.node(1).store().map.tombstones() == 0 {
+                check_ins_at_purge = Some(sim.node(1).deletion_stats().check_ins);
+                break;
+            }
+        }
 
-            let node = sim.node(1);
-            (node.store().map.tombstones() == 0).then(|| node.deletion_stats().check_ins)
-        });
-        assert_eq!(purged_after, Some(2), "{strategy:?}, level {level}");
+        assert_eq!(check_ins_at_purge, Some(2), "{strategy:?}, level {level}");
     }
 }
 
