@@ -2,7 +2,8 @@
 //! `docs/internals/level-0.md` is also disabled once, to show why it is needed.
 
 use rumormill_core::gossip::Rule;
-use rumormill_core::storage::Limits;
+use rumormill_core::replicated::{GcWatermark, Replica};
+use rumormill_core::storage::{Limits, Storage as _, Tiny};
 use rumormill_core::{Change, Config, Strategy, Value};
 use rumormill_sim::{Delay, Joined as _, Links};
 
@@ -36,16 +37,16 @@ fn write_and_copy(sim: &mut Sim, from: usize) -> Vec<(usize, String)> {
     node.update(now, WRITE).unwrap();
     node.finish(now);
     write(sim, from);
+
     let mut lines = Vec::new();
-    loop {
-        let mut line = Vec::new();
-        if node.poll_transmit(now, &mut line).unwrap().is_none() {
-            break;
-        }
-        let line = String::from_utf8(line).unwrap();
-        let to = (0..sim.len()).find(|to| line.contains(&format!(r#""dest": "n{to}""#))).unwrap();
-        lines.push((to, line));
+    let mut line = Vec::new();
+    while node.poll_transmit(now, &mut line).unwrap().is_some() {
+        let text = String::from_utf8(line.clone()).unwrap();
+        let to = (0..sim.len()).find(|to| text.contains(&format!(r#""dest": "n{to}""#))).unwrap();
+        lines.push((to, text));
+        line.clear();
     }
+
     assert!(lines.iter().any(|(_, line)| line.contains(r#"["w", "k""#)), "{lines:?}");
     lines
 }
@@ -58,7 +59,7 @@ fn tombstones(sim: &Sim) -> Vec<usize> {
     sim.nodes().map(|node| node.store().map.tombstones()).collect()
 }
 
-/// Whether all nodes converge without the key.
+/// Runs for two minutes, and returns whether all nodes have converged without the key.
 fn ends_without_the_key(sim: &mut Sim) -> bool {
     sim.run_for_ms(120_000);
     sim.is_converged() && sim.nodes().all(|node| node.store().map.get(KEY).is_none())
@@ -70,8 +71,11 @@ fn tombstones_are_purged_after_convergence() {
         let mut sim = cluster(strategy, &[]);
         write(&mut sim, 0);
         sim.run_for_ms(1_000);
+
         delete(&mut sim, 1);
-        assert!(sim.node(1).store().map.tombstones() == 1 && sim.node(1).store().map.is_empty());
+        assert!(sim.node(1).store().map.tombstones() == 1);
+        assert!(sim.node(1).store().map.is_empty());
+
         sim.converge(10_000);
         sim.run_for_ms(5_000);
         assert_eq!(tombstones(&sim), [0; 3], "{strategy:?}");
@@ -85,7 +89,8 @@ fn a_lone_node_purges_immediately() {
     one.join("n1", &["n1"]);
     one.update(Change::Write { key: KEY, value: Value::Int(1) });
     one.update(Change::Delete { key: KEY });
-    assert_eq!((one.node().store().map.len(), one.node().store().map.tombstones()), (0, 0));
+    assert_eq!(one.node().store().map.len(), 0);
+    assert_eq!(one.node().store().map.tombstones(), 0);
 }
 
 /// Returns the maximum tombstone count on any node for each second, while clients write and delete fresh keys.
@@ -96,6 +101,7 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
     let limits = Limits { keys: 8_192, store_text_bytes: 1 << 20, ..limits(nodes) };
     let mut sim = Sim::with_limits(nodes, 3, links, settings(strategy), limits);
     sim.switch_off(without);
+
     let mut max = Vec::new();
     for second in 0..60 {
         for op in 0..100 {
@@ -109,10 +115,12 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
         }
         max.push(tombstones(&sim).into_iter().max().unwrap());
     }
+
     let settled_at = sim.converge(20_000);
     // The last exchanges must arrive. Each one that is lost delays the purge by up to a second.
     sim.links_mut().loss = 0.0;
     sim.run_for_ms(5_000);
+
     assert_eq!(tombstones(&sim), vec![0; nodes], "{strategy:?}, equal after {settled_at} ms");
     assert!(sim.nodes().all(|node| node.store().map.is_empty()));
     max
@@ -124,7 +132,8 @@ fn tombstones_level_off_under_constant_load() {
     for strategy in Strategy::ALL {
         for nodes in [5, 25] {
             let max = under_load(strategy, nodes, &[]);
-            let (early, late) = (max[10..35].iter().max().unwrap(), max[35..].iter().max().unwrap());
+            let early = max[10..35].iter().max().unwrap();
+            let late = max[35..].iter().max().unwrap();
             eprintln!("{strategy:?}, {nodes} nodes: at most {early} tombstones in seconds 10 to 35, {late} afterwards");
             // 50 keys are deleted per second.
             assert!(*late <= 600 && *late <= early + early / 2, "{strategy:?}, {nodes} nodes: {max:?}");
@@ -133,14 +142,16 @@ fn tombstones_level_off_under_constant_load() {
 }
 
 /// Delays a write from `n0` until the key has been deleted and all nodes have purged the tombstone. `meanwhile` runs at
-/// that point.
-fn late(strategy: Strategy, without: &[Rule], meanwhile: impl Fn(&mut Sim)) -> bool {
+/// that point. Returns whether the key stays deleted.
+fn stays_deleted(strategy: Strategy, without: &[Rule], meanwhile: impl Fn(&mut Sim)) -> bool {
     let mut sim = cluster(strategy, without);
     let late = write_and_copy(&mut sim, 0);
     sim.run_for_ms(1_000);
+
     delete(&mut sim, 1);
     sim.run_for_ms(30_000);
     assert_eq!(tombstones(&sim), [0; 3]);
+
     meanwhile(&mut sim);
     for (to, line) in late {
         sim.deliver(to, line.as_bytes()).unwrap();
@@ -151,18 +162,22 @@ fn late(strategy: Strategy, without: &[Rule], meanwhile: impl Fn(&mut Sim)) -> b
 #[test]
 fn a_late_write_of_a_deleted_key_changes_nothing() {
     for strategy in Strategy::ALL {
-        assert!(late(strategy, &[], |_| {}));
-        assert!(!late(strategy, &[Rule::Floor], |_| {}), "{strategy:?}");
+        assert!(stays_deleted(strategy, &[], |_| {}));
+        assert!(!stays_deleted(strategy, &[Rule::Floor], |_| {}), "{strategy:?}");
     }
 }
 
 #[test]
 fn a_node_that_lost_its_state_revives_no_deleted_key() {
     // The restarted nodes receive the late message first.
-    let restart = |sim: &mut Sim| (1..3).for_each(|at| sim.restart(at, None));
+    let restart = |sim: &mut Sim| {
+        sim.restart(1, None);
+        sim.restart(2, None);
+    };
+
     for strategy in Strategy::ALL {
-        assert!(late(strategy, &[], restart));
-        assert!(!late(strategy, &[Rule::DeletedAgain], restart), "{strategy:?}");
+        assert!(stays_deleted(strategy, &[], restart));
+        assert!(!stays_deleted(strategy, &[Rule::DeletedAgain], restart), "{strategy:?}");
     }
 }
 
@@ -174,52 +189,60 @@ fn a_purge_outlives_the_processes_that_made_it() {
             sim.run_for_ms(40_000);
         }
     };
+
     for strategy in Strategy::ALL {
-        assert!(late(strategy, &[], all_in_turn));
-        assert!(!late(strategy, &[Rule::FloorsJoin], all_in_turn), "{strategy:?}");
+        assert!(stays_deleted(strategy, &[], all_in_turn));
+        assert!(!stays_deleted(strategy, &[Rule::FloorsJoin], all_in_turn), "{strategy:?}");
     }
 }
 
 #[test]
 fn a_late_write_from_a_past_epoch_is_not_revived() {
-    let run = |strategy, without: &[Rule]| {
+    let stays_deleted = |strategy, without: &[Rule]| {
         let mut sim = cluster(strategy, without);
+
         // No peer receives this write before its author loses its state.
         sim.partition(&[0]);
         let late = write_and_copy(&mut sim, 0);
         sim.restart(0, None);
         sim.heal();
         sim.run_for_ms(1_000);
+
         delete(&mut sim, 1);
         sim.run_for_ms(60_000);
         assert_eq!(tombstones(&sim), [0; 3]);
+
         for (to, line) in late {
             sim.deliver(to, line.as_bytes()).unwrap();
         }
         ends_without_the_key(&mut sim)
     };
+
     for strategy in Strategy::ALL {
-        assert!(run(strategy, &[]));
-        assert!(!run(strategy, &[Rule::PastLives]), "{strategy:?}");
+        assert!(stays_deleted(strategy, &[]));
+        assert!(!stays_deleted(strategy, &[Rule::PastLives]), "{strategy:?}");
     }
 }
 
 #[test]
 fn a_returning_member_learns_of_the_deletion() {
-    let run = |strategy, without: &[Rule]| {
+    let stays_deleted = |strategy, without: &[Rule]| {
         let mut sim = cluster(strategy, without);
+
         sim.partition(&[2]);
         write(&mut sim, 2);
         // The clock of `n0` has observed none of that, and is later.
         sim.run_for_ms(1_000);
         delete(&mut sim, 0);
         sim.run_for_ms(600_000);
+
         sim.heal();
         ends_without_the_key(&mut sim)
     };
+
     for strategy in Strategy::ALL {
-        assert!(run(strategy, &[]));
-        assert!(!run(strategy, &[Rule::Cut]), "{strategy:?}");
+        assert!(stays_deleted(strategy, &[]));
+        assert!(!stays_deleted(strategy, &[Rule::Cut]), "{strategy:?}");
     }
 }
 
@@ -233,7 +256,9 @@ fn overtaken(without: &[Rule]) -> bool {
     for (peer, incarnation) in [("n2", 5), ("n3", 6)] {
         one.receive(peer, &format!(r#""inc":{incarnation},"sum":"{nothing}","agree":"{view}","msg_id":1"#));
     }
+
     one.update(Change::Delete { key: KEY });
+
     // Two rounds start after the deletion.
     let sum = one.sum();
     for round in [1, 2] {
@@ -241,6 +266,7 @@ fn overtaken(without: &[Rule]) -> bool {
         one.receive("n2", &format!(r#"{content},"digest":{{"n1@1":1}},"msg_id":{}"#, 1 + round));
     }
     assert_eq!(one.node().store().map.tombstones(), usize::from(without.is_empty()));
+
     let data = r#"[["n3@6",0,["w","k",7,0]]]"#;
     one.receive(
         "n3",
@@ -263,12 +289,11 @@ fn a_floor_from_before_a_restart_still_applies() {
     one.update(Change::Delete { key: KEY });
     let floor = one.node().replica().watermark();
     assert!(floor.stamp_us > 0);
-    let mut replica = rumormill_core::replicated::Replica::<rumormill_core::storage::Tiny>::new(
-        &<rumormill_core::storage::Tiny as rumormill_core::storage::Storage>::LIMITS,
-        0,
-    );
+
+    let mut replica = Replica::<Tiny>::new(&Tiny::LIMITS, 0);
     replica.restore_watermark(floor);
     assert_eq!(replica.watermark(), floor);
-    replica.restore_watermark(rumormill_core::replicated::GcWatermark { stamp_us: 1 });
+
+    replica.restore_watermark(GcWatermark { stamp_us: 1 });
     assert_eq!(replica.watermark(), floor, "a lower floor should be ignored");
 }

@@ -37,7 +37,11 @@ impl World {
         self.sim.start(at, |seat| {
             Member::join(seat.config(config), seat.id, ids.iter().map(String::as_str), seat.now).unwrap()
         });
-        self.sim.with(at, |node, _| self.without.iter().for_each(|rule| node.switch_off(*rule)));
+        self.sim.with(at, |node, _| {
+            for rule in self.without {
+                node.switch_off(*rule);
+            }
+        });
     }
 
     /// Starts a node alone, and others that join it.
@@ -66,16 +70,21 @@ impl World {
     }
 
     fn write_all(&mut self, at: usize) {
-        (0..KEYS).for_each(|key| assert!(self.write(at, key).is_some()));
+        for key in 0..KEYS {
+            self.write(at, key).expect("the node is a member");
+        }
         self.run_for_s(5);
     }
 
     /// Writes and deletes a key. This node's cluster purges the tombstone and keeps a floor.
-    fn forget_a_deletion(&mut self, at: usize) {
-        assert!(self.write(at, -1).and(self.delete(at, -1)).is_some());
+    fn purge_a_deletion(&mut self, at: usize) {
+        self.write(at, -1).expect("the node is a member");
+        self.delete(at, -1).expect("the node is a member");
         self.run_for_s(20);
+
         let map = &self.sim.node(at).store().map;
-        assert!(map.tombstones() == 0 && map.watermark().stamp_us > 0);
+        assert!(map.tombstones() == 0);
+        assert!(map.watermark().stamp_us > 0);
     }
 
     /// Asks a member to admit a node. A removed member refuses.
@@ -94,14 +103,16 @@ fn keeps_all(case: fn(&mut World), without: &'static [Rule]) -> bool {
         let mut world = World::new(seed, strategy, without);
         case(&mut world);
         world.run_for_s(60);
+
         assert!(world.sim.is_converged(), "{strategy:?}, seed {seed}: {}", world.sim.summary());
         let maps = || world.sim.nodes().map(|node| &node.store().map);
         assert!(maps().all(|map| map.tombstones() == 0), "{strategy:?}, seed {seed}");
         (0..KEYS).all(|key| maps().all(|map| map.get(Value::Int(key)).is_some()))
     };
+
     // Without a rule, only some orders of messages lose a key. The search ends with the first.
-    (0..if without.is_empty() { 5 } else { 100 })
-        .all(|seed| Strategy::ALL.into_iter().all(|strategy| run(strategy, seed)))
+    let seeds = if without.is_empty() { 5 } else { 100 };
+    (0..seeds).all(|seed| Strategy::ALL.into_iter().all(|strategy| run(strategy, seed)))
 }
 
 fn needs_the_rule(case: fn(&mut World)) {
@@ -114,9 +125,11 @@ fn a_lone_node_joins() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1, 2]);
         world.write_all(0);
+
         world.sim.partition(&[0]);
         world.start(0, &[0]);
-        world.forget_a_deletion(0);
+        world.purge_a_deletion(0);
+
         world.sim.heal();
         world.join(1, 0);
     });
@@ -127,9 +140,11 @@ fn two_of_five_nodes_are_partitioned() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1, 2, 3, 4]);
         world.write_all(0);
+
         world.sim.partition(&[0, 1]);
         world.cluster(&[0, 1]);
-        world.forget_a_deletion(0);
+        world.purge_a_deletion(0);
+
         world.sim.heal();
         world.join(2, 0);
         world.join(2, 1);
@@ -142,10 +157,12 @@ fn two_clusters_merge() {
         world.cluster(&[0, 1]);
         world.cluster(&[2, 3]);
         world.write_all(0);
+
         world.start(0, &[0]);
         world.join(1, 0);
         world.run_for_s(20);
-        world.forget_a_deletion(2);
+        world.purge_a_deletion(2);
+
         world.join(3, 1);
         world.join(3, 0);
     });
@@ -155,14 +172,17 @@ fn two_clusters_merge() {
 fn removed_members_return() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1, 2, 3, 4]);
+
         world.sim.partition(&[3, 4]);
         world.write_all(3);
         world.start(3, &[3]);
         world.join(4, 3);
         world.run_for_s(5);
+
         world.remove(0, 3);
         world.remove(0, 4);
-        world.forget_a_deletion(0);
+        world.purge_a_deletion(0);
+
         world.sim.heal();
         world.join(0, 4);
         world.join(0, 3);
@@ -173,14 +193,17 @@ fn removed_members_return() {
 fn a_floor_propagates() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1, 2, 3, 4]);
+
         world.sim.partition(&[3, 4]);
         world.write_all(3);
         world.start(3, &[3]);
         world.join(4, 3);
         world.run_for_s(5);
+
         world.sim.partition(&[0]);
         world.start(0, &[0]);
-        world.forget_a_deletion(0);
+        world.purge_a_deletion(0);
+
         world.sim.heal();
         world.sim.partition(&[3, 4]);
         // n1 and n2 have never seen a deletion.
@@ -194,11 +217,13 @@ fn a_floor_propagates() {
 fn a_clock_lags_with_stable_membership() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1, 2]);
-        world.forget_a_deletion(0);
+        world.purge_a_deletion(0);
+
         world.sim.set_clock(2, Some(-60_000_000));
         world.sim.partition(&[0]);
         world.start(2, &[0, 1, 2]);
         world.write_all(2);
+
         world.start(2, &[0, 1, 2]);
         world.sim.heal();
     });
@@ -208,8 +233,10 @@ fn a_clock_lags_with_stable_membership() {
 struct Write {
     key: i64,
     stamp_us: u64,
-    /// Node, epoch and sequence number.
-    dot: (String, u64, u64),
+    /// The dot of the write.
+    author: String,
+    epoch: u64,
+    seq: u64,
     /// Whether any node stored this write, and whether any node stored a value of the key, before time advanced.
     was_held: bool,
     was_there: bool,
@@ -229,8 +256,8 @@ impl Write {
     /// Whether a node has seen the write, or a newer one, and does not store it.
     fn is_gone_at(&self, node: &Member<Heap>) -> bool {
         let causality = &node.replica().causality;
-        let row = causality.members.find(&self.dot.0).and_then(|node| causality.rows.find(node, self.dot.1));
-        row.is_some_and(|row| causality.rows.get(row).contains(self.dot.2)) && !self.is_held_by(node)
+        let row = causality.members.find(&self.author).and_then(|node| causality.rows.find(node, self.epoch));
+        row.is_some_and(|row| causality.rows.get(row).contains(self.seq)) && !self.is_held_by(node)
     }
 }
 
@@ -246,20 +273,24 @@ struct Run {
 }
 
 impl Run {
+    /// A random node.
     fn at(&mut self) -> usize {
         self.rng.below(5) as usize
     }
 
     fn clients(&mut self) {
         for _ in 0..self.rng.below(8) {
-            let (at, deleted) = (self.at(), -1 - self.rng.below(10) as i64);
+            let at = self.at();
+            let deleted = -1 - self.rng.below(10) as i64;
             match self.rng.below(4) {
                 0 => _ = self.world.delete(at, deleted),
                 1 => self.write(at, deleted),
                 _ => {
                     // Half of the keys are new.
                     let key = self.rng.below(2 * self.last as u64 + 2) as i64;
-                    self.last += i64::from(key > self.last);
+                    if key > self.last {
+                        self.last += 1;
+                    }
                     self.write(at, key.min(self.last));
                 }
             }
@@ -269,16 +300,28 @@ impl Run {
     fn write(&mut self, at: usize, key: i64) {
         let Some(dot) = self.world.write(at, key) else { return };
         let node = self.world.sim.node(at);
-        let (author, life) = node.replica().causality.name(dot.row);
-        let (dot, stamp_us) = ((author.to_owned(), life, dot.seq), node.store().map.get(Value::Int(key)).unwrap().1);
+        let (author, epoch) = node.replica().causality.name(dot.row);
+        let (_, stamp_us) = node.store().map.get(Value::Int(key)).unwrap();
+
         // Of two concurrent writes, the later one wins.
         if key < 0 || self.writes.get(&key).is_none_or(|before| before.stamp_us < stamp_us) {
-            self.writes.insert(key, Write { key, stamp_us, dot, was_held: false, was_there: false, is_gone: false });
+            let write = Write {
+                key,
+                stamp_us,
+                author: author.to_owned(),
+                epoch,
+                seq: dot.seq,
+                was_held: false,
+                was_there: false,
+                is_gone: false,
+            };
+            self.writes.insert(key, write);
         }
     }
 
     fn fault(&mut self) {
-        let (at, other) = (self.at(), self.at());
+        let at = self.at();
+        let other = self.at();
         match self.rng.below(12) {
             0 | 1 => {
                 let behind_us = self.rng.below(2) * self.rng.below(30_000_000);
@@ -313,9 +356,12 @@ impl Run {
             write.was_there = sim.nodes().any(|node| write.is_there_at(node));
             write.is_gone &= sim.nodes().any(|node| write.is_gone_at(node));
         }
+
         sim.run_for_ms(ms);
+
         for write in writes.values_mut() {
-            let (key, now_ms) = (write.key, sim.now_us() / 1_000);
+            let key = write.key;
+            let now_ms = sim.now_us() / 1_000;
             if key >= 0 && write.was_held && !sim.nodes().any(|node| write.is_held_by(node)) {
                 return Err(format!("key {key} is lost at {now_ms} ms"));
             }
@@ -339,9 +385,14 @@ impl Run {
                 break;
             }
             // Ask every node, because one side may have removed nodes that the other side has readmitted.
-            (0..25).for_each(|pair| self.world.join(pair / 5, pair % 5));
+            for at in 0..5 {
+                for other in 0..5 {
+                    self.world.join(at, other);
+                }
+            }
             self.pass(30_000)?;
         }
+
         self.pass(120_000)?;
         let sim = &self.world.sim;
         if !sim.is_converged() || !is_whole(self) {
@@ -358,10 +409,11 @@ fn random_run(seed: u64, strategy: Strategy, without: &'static [Rule]) -> Result
     let mut run =
         Run { world: World::new(seed, strategy, without), rng: Rng::new(seed), last: 0, writes: BTreeMap::new() };
     run.world.cluster(&[0, 1, 2, 3, 4]);
+
     for _ in 0..40 {
         run.clients();
         run.fault();
-        let ms = [10, 100, 1_000, 10_000][run.rng.below(4) as usize];
+        let ms = run.rng.pick(&[10, 100, 1_000, 10_000]);
         run.pass(ms)?;
     }
     run.end()
