@@ -8,6 +8,9 @@ use rand_xorshift::XorShiftRng;
 use super::*;
 use crate::support::{reseed, sample, seeds};
 
+/// The number of nodes that may ever exist.
+const SEATS: usize = 12;
+
 /// A cluster with random membership changes, and its expected final state.
 struct Churn {
     cluster: Sim,
@@ -19,9 +22,11 @@ struct Churn {
     running: BTreeSet<usize>,
     leaving: BTreeSet<usize>,
     free: BTreeSet<usize>,
+    /// The last value that was written or added.
     next: i64,
     /// Each added value, with the index of the node that added it.
     added: Vec<(i64, usize)>,
+    /// Each addition to the counter, with the index of the node that made it.
     counted: Vec<(i64, usize)>,
     /// The last change of each key, and the node that made it.
     keys: BTreeMap<i64, (Option<i64>, usize)>,
@@ -39,17 +44,18 @@ struct Churn {
 impl Churn {
     fn new(seed: u64, config: Config) -> Self {
         let mut rng = XorShiftRng::seed_from_u64(reseed(seed));
-        let begun = rng.random_range(3..6);
-        let cluster = cluster(12, begun, config, seed);
-        let list = cluster.ids()[..begun].to_vec();
+        let founders = rng.random_range(3..6);
+        let cluster = cluster(SEATS, founders, config, seed);
+        let list = cluster.ids()[..founders].to_vec();
+
         Self {
             cluster,
             config,
-            lists: (0..begun).map(|at| (at, list.clone())).collect(),
+            lists: (0..founders).map(|at| (at, list.clone())).collect(),
             rng,
-            running: (0..begun).collect(),
+            running: (0..founders).collect(),
             leaving: BTreeSet::new(),
-            free: (begun..12).collect(),
+            free: (founders..SEATS).collect(),
             next: 0,
             added: Vec::new(),
             counted: Vec::new(),
@@ -73,18 +79,22 @@ impl Churn {
 
     fn change(&mut self) {
         let Some(at) = self.sponsor() else { return };
+
         self.next += 1;
-        let (next, key) = (self.next, self.rng.random_range(0..6));
+        let next = self.next;
+        let key = self.rng.random_range(0..6);
         let change = match self.rng.random_range(0..5) {
             0 | 1 => Change::Broadcast(Value::Int(next)),
             2 => Change::Add(next),
             3 => Change::Write { key: Value::Int(key), value: Value::Int(next) },
             _ => Change::Delete { key: Value::Int(key) },
         };
+
         let made = self.cluster.with(at, |node, now| node.member_mut().unwrap().update(now, change));
         if made.is_err() {
             return;
         }
+
         if let Change::Write { .. } | Change::Delete { .. } = change {
             println!("{} ms: n{at}: {change:?}", self.cluster.now_us() / 1_000);
         }
@@ -95,19 +105,22 @@ impl Churn {
                 self.keys.insert(key, (Some(next), at));
                 self.writers.insert(next, at);
             }
-            _ => drop(self.keys.insert(key, (None, at))),
+            _ => _ = self.keys.insert(key, (None, at)),
         }
     }
 
     fn join(&mut self) {
         let free = self.free.clone();
         let (Some(sponsor), Some(at)) = (self.sponsor(), self.one_of(&free)) else { return };
+
         let id = self.cluster.ids()[at].clone();
         start_alone(&mut self.cluster, at, self.config);
         self.lists.insert(at, vec![id.clone()]);
+
         println!("{} ms: n{sponsor} joins n{at}", self.cluster.now_us() / 1_000);
         let reply = ask(&mut self.cluster, sponsor, json!({"type": "join", "node_id": id}));
         assert!(self.config.durable || reply["type"] == "join_ok", "{reply}");
+
         self.free.remove(&at);
         self.running.insert(at);
     }
@@ -117,7 +130,9 @@ impl Churn {
             return;
         }
         let Some(at) = self.one_of(&self.running.clone()) else { return };
-        if ask(&mut self.cluster, at, json!({"type": "leave"}))["type"] != "error" {
+
+        let reply = ask(&mut self.cluster, at, json!({"type": "leave"}));
+        if reply["type"] != "error" {
             println!("{} ms: n{at} leaves", self.cluster.now_us() / 1_000);
             self.running.remove(&at);
             self.leaving.insert(at);
@@ -125,7 +140,7 @@ impl Churn {
     }
 
     /// Stops the nodes that have left.
-    fn end_those_that_left(&mut self) {
+    fn stop_departed(&mut self) {
         for at in self.leaving.clone() {
             if members(&self.cluster, at).len() == 1 {
                 self.cluster.crash(at);
@@ -146,14 +161,17 @@ impl Churn {
             self.running.insert(at);
             return;
         };
+
         if self.config.durable {
             // Acknowledged writes are on disk.
             self.cluster.run_for_ms(5 * DISK_MS);
         }
+
         let is_removed = self.rng.random_range(0..2) == 0;
         if is_removed || !self.config.durable {
             self.note_forgotten(at);
         }
+
         self.cluster.crash(at);
         if is_removed {
             self.killed.insert(at);
@@ -163,10 +181,11 @@ impl Churn {
             assert!(self.config.durable || reply["type"] == "remove_ok", "{reply}");
         } else {
             println!("{} ms: n{at} dies and starts again", self.cluster.now_us() / 1_000);
-            self.start_again(at, other);
+            self.restart(at, other);
         }
     }
 
+    /// Records the newcomers that `dying` knows and some other member does not.
     fn note_forgotten(&mut self, dying: usize) {
         let lists = |at: usize, other: usize| members(&self.cluster, at).contains(&self.cluster.ids()[other]);
         let has_joined = |at: &&usize| members(&self.cluster, **at).len() > 1;
@@ -178,7 +197,7 @@ impl Churn {
     }
 
     /// Restarts a member. Without a disk it has lost its state and knows one contact.
-    fn start_again(&mut self, at: usize, contact: usize) {
+    fn restart(&mut self, at: usize, contact: usize) {
         if !self.config.durable {
             self.killed.insert(at);
             self.lists.insert(at, [at, contact].map(|at| self.cluster.ids()[at].clone()).to_vec());
@@ -193,30 +212,52 @@ impl Churn {
             2 => self.leave(),
             3 => self.kill(),
             4 => {
-                let side: Vec<usize> = (0..12).filter(|_| self.rng.random_range(0..3) == 0).collect();
+                let side: Vec<usize> = (0..SEATS).filter(|_| self.rng.random_range(0..3) == 0).collect();
                 self.cluster.partition(&side);
             }
             5 | 6 => self.cluster.heal(),
             7 => self.cluster.links_mut().loss = [0.0, 0.1, 0.3][self.rng.random_range(0..3_usize)],
             _ => self.change(),
         }
+
         let pause = self.rng.random_range(0..800);
         self.cluster.run_for_ms(pause);
-        self.end_those_that_left();
+        self.stop_departed();
     }
 
+    /// Ends all faults, and checks the final state.
     fn finish(&mut self) {
+        self.finish_departures();
+        let was_apart = self.repeat_lost_requests();
+        for at in &self.running {
+            println!("in the end n{at} has the members {:?}", members(&self.cluster, *at));
+        }
+        self.cluster.converge(120_000);
+        self.cluster.fall_silent(120_000);
+
+        self.assert_membership();
+        self.assert_set_and_counter();
+        // While a node was not a member, the others purged tombstones without waiting for it.
+        if !was_apart {
+            self.assert_keys();
+        }
+    }
+
+    fn finish_departures(&mut self) {
         self.cluster.heal();
         self.cluster.links_mut().loss = 0.0;
+
         for _ in 0..300 {
             self.cluster.run_for_ms(1_000);
-            self.end_those_that_left();
+            self.stop_departed();
             if self.leaving.is_empty() {
                 break;
             }
         }
+
         // A restarted node whose only contact has died cannot hand over its data.
-        for at in std::mem::take(&mut self.leaving) {
+        let stranded = std::mem::take(&mut self.leaving);
+        for at in stranded {
             let known = members(&self.cluster, at);
             let is_known = |at: &usize| known.contains(&self.cluster.ids()[*at]);
             assert!(!self.running.iter().any(is_known), "n{at} should have left\n{}", self.cluster.summary());
@@ -224,20 +265,26 @@ impl Churn {
             self.cluster.crash(at);
             self.killed.insert(at);
         }
-        // A join or removal can be lost with a killed process. An operator would notice and repeat it.
-        let wanted: BTreeSet<String> = self.running.iter().map(|at| self.cluster.ids()[*at].clone()).collect();
+    }
+
+    /// A join or removal can be lost with a killed process. An operator would notice and repeat it. Returns whether a
+    /// join had to be repeated.
+    fn repeat_lost_requests(&mut self) -> bool {
+        let wanted = self.running_ids();
         let mut was_apart = false;
         for _ in 0..5 {
             self.cluster.run_for_ms(40_000);
             let known = |at: &usize| members(&self.cluster, *at).iter().filter(|id| wanted.contains(*id)).count();
-            let Some(operator) = self.running.iter().copied().max_by_key(known) else { return };
+            let Some(operator) = self.running.iter().copied().max_by_key(known) else { break };
             let found: BTreeSet<String> = members(&self.cluster, operator).into_iter().collect();
+
             for at in self.running.clone() {
                 if !members(&self.cluster, at).contains(&self.cluster.ids()[operator]) {
                     println!("n{at} has to start again with n{operator}");
-                    self.start_again(at, operator);
+                    self.restart(at, operator);
                 }
             }
+
             for (request, ids) in [("join", &wanted - &found), ("remove", &found - &wanted)] {
                 for id in ids {
                     was_apart |= request == "join";
@@ -247,12 +294,24 @@ impl Churn {
                 }
             }
         }
-        for at in &self.running {
-            println!("in the end n{at} has the members {:?}", members(&self.cluster, *at));
-        }
-        self.cluster.converge(120_000);
-        self.cluster.fall_silent(120_000);
-        let ids: BTreeSet<String> = self.running.iter().map(|at| self.cluster.ids()[*at].clone()).collect();
+        was_apart
+    }
+
+    fn running_ids(&self) -> BTreeSet<String> {
+        self.running.iter().map(|at| self.cluster.ids()[*at].clone()).collect()
+    }
+
+    /// Whether a node's changes must have survived: it was never killed, and no node was killed after it had left.
+    fn is_safe(&self, at: usize) -> bool {
+        !self.killed.contains(&at) && self.left.get(&at).is_none_or(|kills| *kills == self.killed.len())
+    }
+
+    fn first_member(&self) -> &rumormill_core::Member<Heap> {
+        self.cluster.node(*self.running.first().unwrap()).member().unwrap()
+    }
+
+    fn assert_membership(&self) {
+        let ids = self.running_ids();
         for at in self.running.clone() {
             assert!(
                 members(&self.cluster, at).into_iter().eq(ids.iter().cloned()),
@@ -262,20 +321,23 @@ impl Churn {
             let member = self.cluster.node(at).member().unwrap();
             assert_eq!(member.stats().tombstones, 0, "n{at}");
         }
-        let member = self.cluster.node(*self.running.first().unwrap()).member().unwrap();
-        let killed = self.killed.len();
-        let is_safe = |at: &usize| !self.killed.contains(at) && *self.left.get(at).unwrap_or(&killed) == killed;
-        for (value, at) in self.added.iter().filter(|(_, at)| is_safe(at)) {
+    }
+
+    fn assert_set_and_counter(&self) {
+        let member = self.first_member();
+        for (value, at) in self.added.iter().filter(|(_, at)| self.is_safe(*at)) {
             assert!(member.store().set.contains(Value::Int(*value)), "{value} of n{at} is lost");
         }
-        let (sure, all) = (self.counted.iter().filter(|(_, at)| is_safe(at)), self.counted.iter());
-        let [sure, all] =
-            [sure.map(|(add, _)| i128::from(*add)).sum::<i128>(), all.map(|(add, _)| i128::from(*add)).sum()];
+
+        let sure: i128 = self.counted.iter().filter(|(_, at)| self.is_safe(*at)).map(|(add, _)| i128::from(*add)).sum();
+        let all: i128 = self.counted.iter().map(|(add, _)| i128::from(*add)).sum();
         let counted = member.store().counter.value();
         assert!((sure..=all).contains(&counted), "{counted} counted, {sure} to {all} expected");
-        // While a node was not a member, the others purged tombstones without waiting for it.
-        let keys = std::mem::take(&mut self.keys);
-        for (key, (value, _)) in keys.iter().filter(|(_, (_, at))| is_safe(at) && !was_apart) {
+    }
+
+    fn assert_keys(&self) {
+        let member = self.first_member();
+        for (key, (value, _)) in self.keys.iter().filter(|(_, (_, at))| self.is_safe(*at)) {
             let found = member.store().map.get(Value::Int(*key)).map(|(value, _)| value);
             if let (None, Some(Value::Int(old))) = (value, found)
                 && self.forgotten.contains(&self.writers[&old])
@@ -289,12 +351,14 @@ impl Churn {
     }
 }
 
-fn churn(durable: bool) {
+fn churn(config: Config) {
     for seed in seeds(sample(100)) {
         for strategy in Strategy::ALL {
             println!("seed {seed}, {strategy:?}");
-            let mut churn = Churn::new(seed, Config { durable, ..with(strategy) });
-            (0..60).for_each(|_| churn.step());
+            let mut churn = Churn::new(seed, Config { strategy, ..config });
+            for _ in 0..60 {
+                churn.step();
+            }
             churn.finish();
         }
     }
@@ -303,11 +367,11 @@ fn churn(durable: bool) {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn churn_loses_nothing_and_members_converge() {
-    churn(false);
+    churn(Config::default());
 }
 
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn churn_with_disks_and_crashes_loses_nothing() {
-    churn(true);
+    churn(Config { durable: true, ..Config::default() });
 }

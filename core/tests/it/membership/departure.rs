@@ -14,19 +14,24 @@ fn a_write_that_waits_for_the_disk_is_handed_over_before_the_announcement() {
     for strategy in Strategy::ALL {
         let mut cluster = cluster(2, 2, Config { durable: true, ..with(strategy) }, 1);
         cluster.fall_silent(60_000);
+
         cluster.with_disk(0, |disk| disk.set_condition(Condition::Stands));
         broadcast(&mut cluster, 0, 1);
         ask(&mut cluster, 0, json!({"type": "leave"}));
+
         // The peer reports the same state, which does not include the write yet.
         broadcast(&mut cluster, 1, 2);
         cluster.run_for_ms(2_000);
+
         cluster.partition(&[0]);
         cluster.with_disk(0, |disk| disk.set_condition(Condition::Works));
         cluster.run_for_ms(40_000);
         let status = own_status(&cluster, 0);
+
         cluster.heal();
         cluster.run_for_ms(60_000);
-        assert_eq!((status, values(&cluster, 1)), (Some(Status::Leaving), 2), "{strategy:?}");
+        assert_eq!(status, Some(Status::Leaving), "{strategy:?}");
+        assert_eq!(values(&cluster, 1), 2, "{strategy:?}");
         assert_eq!(members(&cluster, 1), ["n1"], "{strategy:?}");
     }
 }
@@ -36,14 +41,17 @@ fn a_node_cannot_cancel_a_departure_that_it_has_announced() {
     for strategy in Strategy::ALL {
         let mut cluster = cluster(2, 2, with(strategy), 1);
         cluster.fall_silent(60_000);
+
         ask(&mut cluster, 0, json!({"type": "leave"}));
         let until_us = cluster.now_us() + 60_000_000;
         while members(&cluster, 1).len() > 1 {
             cluster.step(until_us).unwrap();
         }
+
         // The peer ignores the node from now on, but its confirmation has not arrived.
         assert_eq!(ask(&mut cluster, 0, json!({"type": "join", "node_id": "n0"}))["code"], 11, "{strategy:?}");
         assert_eq!(ask(&mut cluster, 0, json!({"type": "broadcast", "message": 1}))["code"], 11, "{strategy:?}");
+
         cluster.fall_silent(60_000);
         assert_eq!(own_status(&cluster, 0), Some(Status::Out), "{strategy:?}");
     }

@@ -35,29 +35,32 @@ fn a_former_member_takes_130_bytes_or_190_with_writes() {
         assert!(output.status.success() && stdout.contains("1 passed"), "{}", String::from_utf8_lossy(&output.stderr));
         return;
     }
+
     // One huge page would exceed the whole allowance.
     rustix::thread::disable_transparent_huge_pages(true).unwrap();
     for strategy in Strategy::ALL {
         let mut node = member(strategy);
+
         let before = resident();
         for name in (0..NAMES).map(|name| format!("x{name}")) {
             node.admit(Now::monotonic_ms(2), &name).unwrap();
             node.expel(Now::monotonic_ms(2), &name).unwrap();
         }
-        let name = (resident() - before) / NAMES;
+        let name_bytes = (resident() - before) / NAMES;
+
         let mut other = member(strategy);
         let before = resident();
         for name in 0..NAMES {
             // n2 reports a node that made one change and has left.
-            let line = format!(
-                r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip","inc":1,"data":[["x{name}@1",0,["@","x{name}",10]]],"digest":{{"x{name}@1":1}}}}}}"#
-            );
+            let data = format!(r#""data":[["x{name}@1",0,["@","x{name}",10]]],"digest":{{"x{name}@1":1}}"#);
+            let line = format!(r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip","inc":1,{data}}}}}"#);
             other.handle_line(Now::monotonic_ms(3), line.as_bytes()).unwrap();
         }
         assert!(other.stats().rows as usize > NAMES);
-        let row = (resident() - before) / NAMES;
-        println!("{strategy:?}: {name} bytes for a name, {row} for one that made a change");
-        assert!(name <= 150 && row <= 220, "{strategy:?}: {name} and {row} bytes");
+        let row_bytes = (resident() - before) / NAMES;
+
+        println!("{strategy:?}: {name_bytes} bytes for a name, {row_bytes} for one that made a change");
+        assert!(name_bytes <= 150 && row_bytes <= 220, "{strategy:?}: {name_bytes} and {row_bytes} bytes");
         drop((node, other));
     }
 }

@@ -15,7 +15,7 @@ use rumormill_core::{Change, Config, Node, Rejected, Strategy, Value};
 use rumormill_sim::{Cluster, Condition, Delay, Disk, Links};
 use serde_json::{Value as Json, json};
 
-use crate::support::reseed;
+use crate::support::{each_strategy_with, reseed};
 
 type Sim = Cluster<Node<Heap>>;
 
@@ -28,8 +28,11 @@ fn cluster(seats: usize, members: usize, config: Config, seed: u64) -> Sim {
     let mut cluster = Sim::vacant((0..seats).map(|at| format!("n{at}")), links, reseed(seed));
     cluster.let_members_change();
     if config.durable {
-        (0..seats).for_each(|at| cluster.set_disk(at, Disk::new(DISK_MS * 1_000, reseed(seed ^ at as u64))));
+        for at in 0..seats {
+            cluster.set_disk(at, Disk::new(DISK_MS * 1_000, reseed(seed ^ at as u64)));
+        }
     }
+
     let ids: Vec<String> = cluster.ids()[..members].to_vec();
     for at in 0..members {
         start(&mut cluster, at, &ids, config);
@@ -55,19 +58,20 @@ fn start_alone(cluster: &mut Sim, at: usize, config: Config) {
     start(cluster, at, &ids, config);
 }
 
+/// The default configuration with this strategy.
 fn with(strategy: Strategy) -> Config {
     Config { strategy, ..Config::default() }
 }
 
 /// Sends a request and returns the reply. With a disk the reply comes later and is not returned.
-fn ask(cluster: &mut Sim, at: usize, body: Json) -> Json {
-    let mut body = body;
+fn ask(cluster: &mut Sim, at: usize, mut body: Json) -> Json {
     body["msg_id"] = json!(1);
     let line = json!({"src": "c1", "dest": cluster.ids()[at], "body": body}).to_string();
     let reply = cluster.deliver(at, line.as_bytes()).unwrap();
     reply.map_or(Json::Null, |reply| serde_json::from_str::<Json>(&reply).unwrap()["body"].take())
 }
 
+/// The members that a node lists.
 fn members(cluster: &Sim, at: usize) -> Vec<String> {
     cluster.node(at).member().unwrap().members().map(str::to_owned).collect()
 }
@@ -76,8 +80,20 @@ fn broadcast(cluster: &mut Sim, at: usize, value: i64) {
     cluster.with(at, |node, now| node.member_mut().unwrap().update(now, Change::Broadcast(Value::Int(value)))).unwrap();
 }
 
+/// The number of values in a node's set.
 fn values(cluster: &Sim, at: usize) -> usize {
     cluster.node(at).member().unwrap().store().set.len()
+}
+
+/// Runs in steps of `step_ms` until `is_true`. Returns false if that takes longer than `within_ms`.
+fn run_until(cluster: &mut Sim, step_ms: u64, within_ms: u64, is_true: impl Fn(&Sim) -> bool) -> bool {
+    for _ in 0..within_ms / step_ms {
+        cluster.run_for_ms(step_ms);
+        if is_true(cluster) {
+            return true;
+        }
+    }
+    false
 }
 
 #[test]
@@ -85,16 +101,22 @@ fn a_joining_node_gets_all_data_and_the_cluster_goes_quiet() {
     for strategy in Strategy::ALL {
         for seed in 0..20 {
             let mut cluster = cluster(6, 5, with(strategy), seed);
-            (0..20).for_each(|value| broadcast(&mut cluster, value as usize % 5, value));
+            for value in 0..20 {
+                broadcast(&mut cluster, value as usize % 5, value);
+            }
             cluster.run_for_ms(seed * 100);
+
             start_alone(&mut cluster, 5, with(strategy));
             assert_eq!(ask(&mut cluster, 0, json!({"type": "join", "node_id": "n5"}))["type"], "join_ok");
             broadcast(&mut cluster, 3, 100);
+
             let took = cluster.converge(30_000);
             let silent = cluster.fall_silent(60_000);
             println!("{strategy:?} seed {seed}: converged after {took} ms, silent after {silent} ms");
+
             for at in 0..6 {
-                assert_eq!((members(&cluster, at).len(), values(&cluster, at)), (6, 21), "n{at}");
+                assert_eq!(members(&cluster, at).len(), 6, "n{at}");
+                assert_eq!(values(&cluster, at), 21, "n{at}");
                 assert!(cluster.node(at).member().unwrap().is_settled(), "n{at}");
             }
         }
@@ -108,20 +130,26 @@ fn a_newcomer_introduces_itself_if_the_only_member_that_knows_it_dies() {
             let mut cluster = cluster(25, 24, with(strategy), seed);
             broadcast(&mut cluster, 0, 1);
             cluster.fall_silent(60_000);
+
             cluster.partition(&[0, 24]);
             start_alone(&mut cluster, 24, with(strategy));
             ask(&mut cluster, 0, json!({"type": "join", "node_id": "n24"}));
             // By itself, n0 would have to find its only reachable peer at random.
-            let is_introduced = (0..60).any(|_| {
+            let mut is_introduced = false;
+            for _ in 0..60 {
                 cluster.with(0, |node, _| node.member_mut().unwrap().copy_now(24));
-                until_it_has_all_members(&mut cluster, 24, 1_000)
-            });
+                is_introduced = wait_for_all_members(&mut cluster, 24, 1_000);
+                if is_introduced {
+                    break;
+                }
+            }
             assert!(is_introduced, "{strategy:?}");
+
             cluster.run_for_ms(1_000);
             cluster.crash(0);
             cluster.run_for_ms(100);
             cluster.heal();
-            assert!(until_it_has_all_members(&mut cluster, 1, 15_000), "{strategy:?}");
+            assert!(wait_for_all_members(&mut cluster, 1, 15_000), "{strategy:?}");
         }
     });
 }
@@ -133,12 +161,15 @@ fn a_newcomer_that_the_cluster_has_forgotten_keeps_its_writes() {
     for strategy in Strategy::ALL {
         let mut cluster = cluster(4, 3, with(strategy), 1);
         let founders = cluster.ids()[..3].to_vec();
+
         cluster.partition(&[0, 3]);
         start_alone(&mut cluster, 3, with(strategy));
         ask(&mut cluster, 0, json!({"type": "join", "node_id": "n3"}));
-        assert!(until_it_has_all_members(&mut cluster, 3, 60_000), "{strategy:?}");
+        assert!(wait_for_all_members(&mut cluster, 3, 60_000), "{strategy:?}");
         let write = Change::Write { key: Value::Int(1), value: Value::Int(7) };
         cluster.with(3, |node, now| node.member_mut().unwrap().update(now, write)).unwrap();
+
+        // The only member that knows the newcomer loses its state.
         cluster.crash(0);
         cluster.run_for_ms(1_000);
         cluster.heal();
@@ -152,19 +183,16 @@ fn a_newcomer_that_the_cluster_has_forgotten_keeps_its_writes() {
         assert_eq!(cluster.node(1).member().unwrap().store().map.tombstones(), 0, "{strategy:?}");
 
         cluster.heal();
-        assert!(until_it_has_all_members(&mut cluster, 1, 120_000), "{strategy:?}");
+        assert!(wait_for_all_members(&mut cluster, 1, 120_000), "{strategy:?}");
         cluster.converge(60_000);
         let found = cluster.node(1).member().unwrap().store().map.get(Value::Int(1)).map(|(value, _)| value);
         assert_eq!(found, Some(Value::Int(7)), "{strategy:?}");
     }
 }
 
-/// Returns false if that takes longer than `within_ms`.
-fn until_it_has_all_members(cluster: &mut Sim, at: usize, within_ms: u64) -> bool {
-    (0..within_ms / 10).any(|_| {
-        cluster.run_for_ms(10);
-        members(cluster, at).len() == cluster.len()
-    })
+/// Runs until a node lists all nodes. Returns false if that takes longer than `within_ms`.
+fn wait_for_all_members(cluster: &mut Sim, at: usize, within_ms: u64) -> bool {
+    run_until(cluster, 10, within_ms, |cluster| members(cluster, at).len() == cluster.len())
 }
 
 /// `RUMORMILL_NODES` overrides the cluster sizes.
@@ -176,24 +204,30 @@ fn a_join_costs_a_few_messages_per_node() {
         let links = Links { delay: Delay::Constant(50_000), ..Links::default() };
         let mut cluster = Sim::vacant((0..=nodes).map(|at| format!("n{at}")), links, reseed(1));
         cluster.let_members_change();
+
         let ids = cluster.ids().to_vec();
-        let begin = |cluster: &mut Sim, at: usize, ids: &[String]| {
+        let start = |cluster: &mut Sim, at: usize, ids: &[String]| {
             cluster.start(at, |seat| {
                 let mut node = Node::with_limits(seat.config(with(strategy)), limits).unwrap();
                 node.join(seat.id, ids.iter().map(String::as_str), seat.now).unwrap();
                 node
             });
         };
-        (0..nodes).for_each(|at| begin(&mut cluster, at, &ids[..nodes]));
+
+        for at in 0..nodes {
+            start(&mut cluster, at, &ids[..nodes]);
+        }
         broadcast(&mut cluster, 0, 1);
         cluster.converge(60_000);
         cluster.fall_silent(60_000);
+
         let before = cluster.counts().sent;
-        begin(&mut cluster, nodes, &ids[nodes..]);
+        start(&mut cluster, nodes, &ids[nodes..]);
         ask(&mut cluster, 0, json!({"type": "join", "node_id": ids[nodes]}));
         let took = cluster.converge(60_000);
         let silent = cluster.fall_silent(60_000);
         let sent = cluster.counts().sent - before;
+
         println!(
             "{strategy:?}, {nodes} nodes: {sent} messages, all know after {took} ms, silent after {silent} ms more"
         );
@@ -207,12 +241,16 @@ fn a_removed_node_rejects_writes_until_it_rejoins() {
     for strategy in Strategy::ALL {
         for seed in 0..20 {
             let mut cluster = cluster(5, 5, with(strategy), seed);
-            (0..10).for_each(|value| broadcast(&mut cluster, value as usize % 5, value));
+            for value in 0..10 {
+                broadcast(&mut cluster, value as usize % 5, value);
+            }
             cluster.converge(30_000);
+
             assert_eq!(ask(&mut cluster, 1, json!({"type": "remove", "node_id": "n3"}))["type"], "remove_ok");
             // The node contacts a member and learns of its removal.
             broadcast(&mut cluster, 3, 10);
             cluster.run_for_ms(20_000);
+
             let refused = ask(&mut cluster, 3, json!({"type": "broadcast", "message": 11}));
             assert_eq!(refused["code"], 11, "{strategy:?} seed {seed}: {refused}");
             assert!(refused["text"].as_str().unwrap().contains("no longer a member"), "{refused}");
@@ -220,14 +258,18 @@ fn a_removed_node_rejects_writes_until_it_rejoins() {
                 assert_eq!(members(&cluster, at), ["n0", "n1", "n2", "n4"], "n{at}");
                 assert!(cluster.node(at).member().unwrap().is_settled(), "{strategy:?} seed {seed}: n{at}");
             }
+
             cluster.crash(3);
             assert_eq!(ask(&mut cluster, 0, json!({"type": "join", "node_id": "n3"}))["type"], "join_ok");
             start_alone(&mut cluster, 3, with(strategy));
             cluster.run_for_ms(12_000);
             broadcast(&mut cluster, 3, 12);
+
             cluster.converge(30_000);
             cluster.fall_silent(60_000);
-            (0..5).for_each(|at| assert_eq!(members(&cluster, at).len(), 5, "n{at}"));
+            for at in 0..5 {
+                assert_eq!(members(&cluster, at).len(), 5, "n{at}");
+            }
         }
     }
 }
@@ -236,11 +278,16 @@ fn a_removed_node_rejects_writes_until_it_rejoins() {
 #[ignore = "slow; the gate runs it"]
 fn a_live_evicted_node_returns_with_its_unreplicated_data() {
     for strategy in Strategy::ALL {
-        for (seed, durable, both_forget) in (0..40).map(|seed| (seed, seed % 2 == 0, seed % 4 < 2)) {
+        for seed in 0..40 {
+            let durable = seed % 2 == 0;
+            let both_forget = seed % 4 < 2;
             let mut cluster = cluster(5, 5, Config { durable, ..with(strategy) }, seed);
-            (0..10).for_each(|value| broadcast(&mut cluster, value as usize % 5, value));
+            for value in 0..10 {
+                broadcast(&mut cluster, value as usize % 5, value);
+            }
             cluster.run_for_ms(1_000);
             cluster.converge(30_000);
+
             cluster.partition(&[3, 4]);
             broadcast(&mut cluster, 0, 10);
             broadcast(&mut cluster, 3, 11);
@@ -255,6 +302,7 @@ fn a_live_evicted_node_returns_with_its_unreplicated_data() {
             }
             cluster.run_for_ms(20_000);
             assert_eq!(members(&cluster, 0), ["n0", "n1", "n2"], "{strategy:?} seed {seed}");
+
             cluster.heal();
             // A node learns of its removal only when it sends, and halves that have evicted each other have no reason
             // to send.
@@ -265,9 +313,10 @@ fn a_live_evicted_node_returns_with_its_unreplicated_data() {
             cluster.run_for_ms(30_000);
             broadcast(&mut cluster, 4, 13);
             cluster.run_for_ms(60_000);
+
             for at in 0..5 {
-                let there = (members(&cluster, at).len(), values(&cluster, at));
-                assert_eq!(there, (5, 14), "{strategy:?} seed {seed}: n{at}\n{}", cluster.summary());
+                assert_eq!(members(&cluster, at).len(), 5, "{strategy:?} seed {seed}: n{at}\n{}", cluster.summary());
+                assert_eq!(values(&cluster, at), 14, "{strategy:?} seed {seed}: n{at}\n{}", cluster.summary());
             }
         }
     }
@@ -279,6 +328,7 @@ fn a_leaving_node_hands_over_all_data_first() {
         for seed in 0..40 {
             let mut cluster = cluster(4, 4, with(strategy), seed);
             cluster.run_for_ms(3_000);
+
             // No other node has this value when the node is asked to leave.
             cluster.partition(&[2]);
             broadcast(&mut cluster, 2, 7);
@@ -286,16 +336,15 @@ fn a_leaving_node_hands_over_all_data_first() {
             assert_eq!(ask(&mut cluster, 2, json!({"type": "broadcast", "message": 8}))["code"], 11);
             cluster.run_for_ms(seed * 250);
             assert_eq!(members(&cluster, 0).len(), 4, "the partitioned node should still be a member");
+
             cluster.heal();
             cluster.run_for_ms(40_000);
             assert_eq!(members(&cluster, 2), ["n2"], "{strategy:?} seed {seed}");
+
             cluster.crash(2);
             for at in [0, 1, 3] {
-                assert_eq!(
-                    (members(&cluster, at).len(), values(&cluster, at)),
-                    (3, 1),
-                    "{strategy:?} seed {seed}: n{at}"
-                );
+                assert_eq!(members(&cluster, at).len(), 3, "{strategy:?} seed {seed}: n{at}");
+                assert_eq!(values(&cluster, at), 1, "{strategy:?} seed {seed}: n{at}");
                 assert!(cluster.node(at).member().unwrap().is_settled(), "{strategy:?} seed {seed}: n{at}");
             }
         }
@@ -308,6 +357,7 @@ fn nodes_leaving_together_do_not_rely_on_each_other() {
         for seed in 0..20 {
             let mut cluster = cluster(3, 3, with(strategy), seed);
             cluster.run_for_ms(3_000);
+
             cluster.partition(&[2]);
             for at in [0, 1] {
                 broadcast(&mut cluster, at, at as i64);
@@ -315,13 +365,15 @@ fn nodes_leaving_together_do_not_rely_on_each_other() {
             }
             cluster.run_for_ms(20_000);
             assert!(members(&cluster, 0).len() > 1 || members(&cluster, 1).len() > 1, "{strategy:?} seed {seed}");
+
             cluster.heal();
             cluster.run_for_ms(60_000);
             for at in [0, 1] {
                 assert_eq!(members(&cluster, at).len(), 1, "{strategy:?} seed {seed}: n{at} should have left");
                 cluster.crash(at);
             }
-            assert_eq!((members(&cluster, 2).len(), values(&cluster, 2)), (1, 2), "{strategy:?} seed {seed}");
+            assert_eq!(members(&cluster, 2).len(), 1, "{strategy:?} seed {seed}");
+            assert_eq!(values(&cluster, 2), 2, "{strategy:?} seed {seed}");
         }
     }
 }
@@ -332,16 +384,22 @@ fn removing_an_old_process_keeps_the_restarted_node() {
         for seed in 0..20 {
             let mut cluster = cluster(4, 4, with(strategy), seed);
             cluster.run_for_ms(3_000);
+
+            // n0 does not learn of the restart, so it removes the old incarnation.
             cluster.partition(&[0]);
             let all = cluster.ids().to_vec();
             start(&mut cluster, 3, &all, with(strategy));
             cluster.run_for_ms(20_000);
+
             ask(&mut cluster, 0, json!({"type": "remove", "node_id": "n3"}));
             assert_eq!(members(&cluster, 0).len(), 3);
+
             cluster.heal();
             cluster.converge(60_000);
             cluster.fall_silent(60_000);
-            (0..4).for_each(|at| assert_eq!(members(&cluster, at).len(), 4, "{strategy:?} seed {seed}: n{at}"));
+            for at in 0..4 {
+                assert_eq!(members(&cluster, at).len(), 4, "{strategy:?} seed {seed}: n{at}");
+            }
         }
     }
 }
@@ -353,18 +411,24 @@ fn forged_membership_changes_can_be_undone() {
         let mut cluster = cluster(4, 4, with(strategy), 1);
         broadcast(&mut cluster, 2, 7);
         cluster.converge(30_000);
+
         let data = json!([["n1@1", 0, ["@", "n2", 10], ["@", "ghost", 4]]]);
         let forged = json!({"type": "gossip", "inc": 1, "data": data, "digest": {"n1@1": 2}});
         let line = json!({"src": "n1", "dest": "n0", "body": forged}).to_string();
         cluster.deliver(0, line.as_bytes()).unwrap();
         assert_eq!(members(&cluster, 0), ["ghost", "n0", "n1", "n3"]);
+
         ask(&mut cluster, 0, json!({"type": "remove", "node_id": "ghost"}));
         cluster.crash(2);
         start_alone(&mut cluster, 2, with(strategy));
         ask(&mut cluster, 0, json!({"type": "join", "node_id": "n2"}));
+
         cluster.converge(60_000);
         cluster.fall_silent(60_000);
-        (0..4).for_each(|at| assert_eq!((members(&cluster, at).len(), values(&cluster, at)), (4, 1), "n{at}"));
+        for at in 0..4 {
+            assert_eq!(members(&cluster, at).len(), 4, "n{at}");
+            assert_eq!(values(&cluster, at), 1, "n{at}");
+        }
     }
 }
 
@@ -372,13 +436,16 @@ fn forged_membership_changes_can_be_undone() {
 #[test]
 fn a_removed_or_departed_node_rejoins_on_restart() {
     for strategy in Strategy::ALL {
-        for (seed, durable, leaves) in (0..40).map(|seed| (seed, seed % 2 == 0, seed % 4 < 2)) {
+        for seed in 0..40 {
+            let durable = seed % 2 == 0;
+            let leaves = seed % 4 < 2;
             let config = Config { durable, ..with(strategy) };
             let mut cluster = cluster(4, 4, config, seed);
             broadcast(&mut cluster, 3, 1);
             // Wait until the change is durable.
             cluster.run_for_ms(1_000);
             cluster.converge(30_000);
+
             if leaves {
                 ask(&mut cluster, 3, json!({"type": "leave"}));
                 cluster.run_for_ms(20_000);
@@ -387,6 +454,7 @@ fn a_removed_or_departed_node_rejoins_on_restart() {
             ask(&mut cluster, 0, json!({"type": "remove", "node_id": "n3"}));
             cluster.run_for_ms(20_000);
             assert_eq!(members(&cluster, 1).len(), 3, "{strategy:?} seed {seed}");
+
             let all = cluster.ids().to_vec();
             start(&mut cluster, 3, &all, config);
             cluster.run_for_ms(12_000);
@@ -394,12 +462,10 @@ fn a_removed_or_departed_node_rejoins_on_restart() {
             cluster.run_for_ms(1_000);
             cluster.converge(60_000);
             cluster.fall_silent(60_000);
+
             for at in 0..4 {
-                assert_eq!(
-                    (members(&cluster, at).len(), values(&cluster, at)),
-                    (4, 2),
-                    "{strategy:?} seed {seed}: n{at}"
-                );
+                assert_eq!(members(&cluster, at).len(), 4, "{strategy:?} seed {seed}: n{at}");
+                assert_eq!(values(&cluster, at), 2, "{strategy:?} seed {seed}: n{at}");
             }
         }
     }
@@ -407,7 +473,7 @@ fn a_removed_or_departed_node_rejoins_on_restart() {
 
 #[test]
 fn a_node_restarted_alone_can_rejoin_a_quiet_cluster() {
-    for (strategy, seed) in Strategy::ALL.into_iter().flat_map(|strategy| (0..20).map(move |seed| (strategy, seed))) {
+    for (strategy, seed) in each_strategy_with(0..20) {
         let mut cluster = cluster(4, 3, with(strategy), seed);
         start_alone(&mut cluster, 3, with(strategy));
         ask(&mut cluster, 0, json!({"type": "join", "node_id": "n3"}));
@@ -415,13 +481,16 @@ fn a_node_restarted_alone_can_rejoin_a_quiet_cluster() {
         cluster.converge(30_000);
         cluster.fall_silent(60_000);
         cluster.run_for_ms(60_000);
+
         cluster.crash(3);
         start_alone(&mut cluster, 3, with(strategy));
         cluster.run_for_ms(10_000);
         assert_eq!(members(&cluster, 3), ["n3"], "{strategy:?}: no member should contact the restarted node");
+
         assert_eq!(ask(&mut cluster, 2, json!({"type": "join", "node_id": "n3"}))["type"], "join_ok");
         cluster.run_for_ms(3_000);
-        assert_eq!((members(&cluster, 3).len(), values(&cluster, 3)), (4, 1), "{strategy:?}");
+        assert_eq!(members(&cluster, 3).len(), 4, "{strategy:?}");
+        assert_eq!(values(&cluster, 3), 1, "{strategy:?}");
         cluster.fall_silent(60_000);
     }
 }
@@ -433,11 +502,13 @@ fn an_initial_member_restarted_alone_can_rejoin_too() {
         broadcast(&mut cluster, 1, 7);
         cluster.converge(30_000);
         cluster.fall_silent(60_000);
+
         cluster.crash(0);
         start_alone(&mut cluster, 0, with(strategy));
         assert_eq!(ask(&mut cluster, 2, json!({"type": "join", "node_id": "n0"}))["type"], "join_ok");
         cluster.run_for_ms(3_000);
-        assert_eq!((members(&cluster, 0).len(), values(&cluster, 0)), (3, 1), "{strategy:?}");
+        assert_eq!(members(&cluster, 0).len(), 3, "{strategy:?}");
+        assert_eq!(values(&cluster, 0), 1, "{strategy:?}");
         cluster.fall_silent(60_000);
     }
 }
@@ -450,9 +521,12 @@ fn a_lone_durable_node_admits_others_without_a_write() {
             let mut cluster = cluster(2, 1, config, seed);
             start_alone(&mut cluster, 1, config);
             cluster.run_for_ms(1_000);
+
             ask(&mut cluster, 0, json!({"type": "join", "node_id": "n1"}));
             cluster.run_for_ms(10_000);
-            (0..2).for_each(|at| assert_eq!(members(&cluster, at).len(), 2, "{strategy:?} seed {seed}: n{at}"));
+            for at in 0..2 {
+                assert_eq!(members(&cluster, at).len(), 2, "{strategy:?} seed {seed}: n{at}");
+            }
             cluster.fall_silent(60_000);
         }
     }
@@ -461,48 +535,58 @@ fn a_lone_durable_node_admits_others_without_a_write() {
 #[test]
 fn a_leaving_node_can_stay_be_removed_or_restart() {
     for strategy in Strategy::ALL {
-        for (seed, durable) in (0..10).map(|seed| (seed, seed % 2 == 0)) {
-            let config = Config { durable, ..with(strategy) };
+        for seed in 0..10 {
+            let config = Config { durable: seed % 2 == 0, ..with(strategy) };
             let mut cluster = cluster(3, 3, config, seed);
             broadcast(&mut cluster, 2, 1);
             cluster.converge(30_000);
+
             // All nodes leave, so none can hand over its data. Then one cancels its departure.
-            (0..3).for_each(|at| cluster.mute(&[at]));
-            (0..3).for_each(|at| drop(ask(&mut cluster, at, json!({"type": "leave"}))));
+            for at in 0..3 {
+                cluster.mute(&[at]);
+            }
+            for at in 0..3 {
+                ask(&mut cluster, at, json!({"type": "leave"}));
+            }
             // A peer counts as staying until its own departure is on its disk.
             cluster.run_for_ms(5 * DISK_MS);
             cluster.heal();
             cluster.run_for_ms(20_000);
             assert_eq!(ask(&mut cluster, 0, json!({"type": "broadcast", "message": 8}))["code"], 11);
+
             ask(&mut cluster, 0, json!({"type": "join", "node_id": "n0"}));
             cluster.run_for_ms(30_000);
-            assert_eq!(
-                (members(&cluster, 0), values(&cluster, 0)),
-                (vec!["n0".to_owned()], 1),
-                "{strategy:?} seed {seed}"
-            );
+            assert_eq!(members(&cluster, 0), vec!["n0".to_owned()], "{strategy:?} seed {seed}");
+            assert_eq!(values(&cluster, 0), 1, "{strategy:?} seed {seed}");
             broadcast(&mut cluster, 0, 2);
+
             // One node restarts, is partitioned, starts to leave, and is removed meanwhile.
             let all = cluster.ids().to_vec();
             start(&mut cluster, 1, &all, config);
             cluster.run_for_ms(20_000);
             assert_eq!(members(&cluster, 0).len(), 2, "{strategy:?} seed {seed}");
+
             cluster.partition(&[1]);
             ask(&mut cluster, 1, json!({"type": "leave"}));
             ask(&mut cluster, 0, json!({"type": "remove", "node_id": "n1"}));
             cluster.run_for_ms(10_000);
             cluster.heal();
             cluster.run_for_ms(30_000);
-            (0..2).for_each(|at| assert_eq!(members(&cluster, at).len(), 1, "{strategy:?} seed {seed}: n{at}"));
+            for at in 0..2 {
+                assert_eq!(members(&cluster, at).len(), 1, "{strategy:?} seed {seed}: n{at}");
+            }
+
             // One node starts to leave, and restarts before it has finished.
             start(&mut cluster, 1, &all, config);
             cluster.run_for_ms(20_000);
+
             cluster.partition(&[1]);
             ask(&mut cluster, 1, json!({"type": "leave"}));
             cluster.run_for_ms(1_000);
             start(&mut cluster, 1, &all, config);
             cluster.heal();
             cluster.run_for_ms(20_000);
+
             ask(&mut cluster, 0, json!({"type": "leave"}));
             cluster.run_for_ms(30_000);
             assert_eq!(members(&cluster, 1), ["n1"], "{strategy:?} seed {seed}: n0 should have handed over and left");
@@ -517,6 +601,7 @@ fn a_full_disk_delays_or_prevents_a_departure() {
             let config = Config { durable: true, ..with(strategy) };
             let mut cluster = cluster(3, 3, config, seed);
             cluster.run_for_ms(3_000);
+
             // The node cannot record that it is leaving, so the client gets an error and the node stays.
             cluster.with_disk(2, |disk| disk.set_condition(Condition::Full));
             ask(&mut cluster, 2, json!({"type": "leave"}));
@@ -525,7 +610,9 @@ fn a_full_disk_delays_or_prevents_a_departure() {
             cluster.run_for_ms(5_000);
             broadcast(&mut cluster, 2, 1);
             cluster.run_for_ms(5_000);
-            assert_eq!((members(&cluster, 0).len(), values(&cluster, 0)), (3, 1), "{strategy:?} seed {seed}");
+            assert_eq!(members(&cluster, 0).len(), 3, "{strategy:?} seed {seed}");
+            assert_eq!(values(&cluster, 0), 1, "{strategy:?} seed {seed}");
+
             // The node records that it is leaving, but cannot record that it has left.
             ask(&mut cluster, 2, json!({"type": "leave"}));
             cluster.run_for_ms(DISK_MS + seed * 10);
@@ -533,7 +620,8 @@ fn a_full_disk_delays_or_prevents_a_departure() {
             cluster.run_for_ms(20_000);
             cluster.with_disk(2, |disk| disk.set_condition(Condition::Works));
             cluster.run_for_ms(60_000);
-            assert_eq!((members(&cluster, 0).len(), members(&cluster, 2).len()), (2, 1), "{strategy:?} seed {seed}");
+            assert_eq!(members(&cluster, 0).len(), 2, "{strategy:?} seed {seed}");
+            assert_eq!(members(&cluster, 2).len(), 1, "{strategy:?} seed {seed}");
         }
     }
 }
@@ -546,17 +634,20 @@ fn a_departed_node_is_notified_immediately() {
         for seed in 0..40 {
             let mut cluster = cluster(3, 3, with(strategy), seed);
             cluster.run_for_ms(3_000);
+
             ask(&mut cluster, 2, json!({"type": "leave"}));
             let is_known = |cluster: &Sim| members(cluster, 0).len() == 2 || members(cluster, 1).len() == 2;
             while !is_known(&cluster) {
                 cluster.run_for_ms(1);
             }
+
             let known_us = cluster.now_us();
             while members(&cluster, 2).len() > 1 {
                 cluster.run_for_ms(1);
             }
             longest = longest.max(cluster.now_us() - known_us);
         }
+
         assert!(longest <= 61_000, "{strategy:?}: the notice should take one 60 ms message, not {longest} us");
     }
 }
@@ -570,6 +661,7 @@ fn a_departure_propagates_with_slow_disks() {
             let config = Config { durable: true, ..with(strategy) };
             let mut cluster = cluster(5, 5, config, seed);
             cluster.run_for_ms(3_000);
+
             cluster.with_disk(2, |disk| disk.set_most_us(400_000));
             ask(&mut cluster, 2, json!({"type": "leave"}));
             let until_us = cluster.now_us() + 60_000_000;
@@ -577,6 +669,7 @@ fn a_departure_propagates_with_slow_disks() {
                 assert!(cluster.now_us() < until_us, "{strategy:?} seed {seed}: n2 should leave in time");
                 cluster.run_for_ms(1);
             }
+
             cluster.crash(2);
             cluster.run_for_ms(20_000);
             for at in [0, 1, 3, 4] {
@@ -595,9 +688,11 @@ fn a_leaving_node_does_not_count_a_departed_one_as_a_member() {
         ask(&mut cluster, 1, json!({"type": "leave"}));
         cluster.run_for_ms(20_000);
         cluster.crash(1);
+
         cluster.partition(&[3]);
         ask(&mut cluster, 3, json!({"type": "leave"}));
         assert_eq!(members(&cluster, 3), ["n0", "n2", "n3"]);
+
         // This late message was sent before the node left.
         let row = format!("n1@{incarnation}");
         let mut body =
@@ -613,24 +708,23 @@ fn a_leaving_node_does_not_count_a_departed_one_as_a_member() {
 /// The first and the last of three nodes do not list each other. Only the last one makes a change.
 #[test]
 fn a_change_reconciles_different_initial_member_lists() {
-    for config in Strategy::ALL.map(with).into_iter().flat_map(|config| [config, Config { durable: true, ..config }]) {
+    for (strategy, durable) in each_strategy_with([false, true]) {
+        let config = Config { durable, ..with(strategy) };
         for seed in 0..5 {
             let mut cluster = cluster(3, 0, config, seed);
             let ids = cluster.ids().to_vec();
-            [&ids[..2], &ids, &ids[1..]]
-                .into_iter()
-                .enumerate()
-                .for_each(|(at, ids)| start(&mut cluster, at, ids, config));
+            start(&mut cluster, 0, &ids[..2], config);
+            start(&mut cluster, 1, &ids, config);
+            start(&mut cluster, 2, &ids[1..], config);
             cluster.run_for_ms(5 * DISK_MS);
+
             broadcast(&mut cluster, 2, 1);
             cluster.converge(30_000);
             cluster.fall_silent(60_000);
+
             for at in 0..3 {
-                assert_eq!(
-                    (members(&cluster, at).len(), values(&cluster, at)),
-                    (3, 1),
-                    "{config:?}, seed {seed}, n{at}"
-                );
+                assert_eq!(members(&cluster, at).len(), 3, "{config:?}, seed {seed}, n{at}");
+                assert_eq!(values(&cluster, at), 1, "{config:?}, seed {seed}, n{at}");
             }
         }
     }
@@ -641,13 +735,17 @@ fn a_change_reconciles_different_initial_member_lists() {
 #[test]
 fn a_previously_ignored_node_is_known_soon_after_its_join() {
     for strategy in Strategy::ALL {
-        for (seed, new) in (0..4).map(|seed| (seed, seed as usize)) {
+        for seed in 0..4 {
+            let new = seed as usize;
             let mut cluster = cluster(4, 0, with(strategy), seed);
             let ids = cluster.ids().to_vec();
             let others: Vec<String> = ids.iter().filter(|id| **id != ids[new]).cloned().collect();
-            (0..4).for_each(|at| start(&mut cluster, at, if at == new { &ids } else { &others }, with(strategy)));
+            for at in 0..4 {
+                start(&mut cluster, at, if at == new { &ids } else { &others }, with(strategy));
+            }
             broadcast(&mut cluster, new, 1);
             cluster.run_for_ms(60_000);
+
             assert_eq!(ask(&mut cluster, 3 - new, json!({"type": "join", "node_id": ids[new]}))["type"], "join_ok");
             cluster.converge(2_000);
             assert!((0..4).all(|at| members(&cluster, at).len() == 4), "{strategy:?}, seed {seed}");
