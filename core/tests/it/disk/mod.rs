@@ -21,10 +21,12 @@ fn nothing_is_acknowledged_or_sent_before_the_disk_confirms() {
     let mut node = node(&disk, 5, r#"["n1","n2"]"#, at(0));
     assert!(drain_output(&mut node, at(0))[0].contains("init_ok"));
     sync(&mut node, &mut disk, at(0));
+
     assert!(ask(&mut node, at(1), r#""type":"broadcast","message":7"#).is_empty());
     assert!(ask(&mut node, at(1), r#""type":"add","delta":7"#).is_empty());
     assert!(ask(&mut node, at(1), r#""type":"write","key":1,"value":7"#).is_empty());
     let first = write(&mut node, &mut disk, at(2)).unwrap();
+
     for ms in 0..200 {
         node.handle_timeout(at(ms * 10));
         let output = drain_output(&mut node, at(ms * 10));
@@ -32,6 +34,7 @@ fn nothing_is_acknowledged_or_sent_before_the_disk_confirms() {
     }
     let read = ask(&mut node, at(2_000), r#""type":"read""#);
     assert!(read[0].contains(r#""value": 0"#), "{read:?}");
+
     node.handle_persisted(at(2_001), first);
     let output = drain_output(&mut node, at(2_001));
     let kinds = ["broadcast_ok", "add_ok", "write_ok"];
@@ -41,21 +44,28 @@ fn nothing_is_acknowledged_or_sent_before_the_disk_confirms() {
 
 #[test]
 fn one_batch_saves_a_remote_change_on_demand_during_a_checkpoint() {
-    let (mut disk, ids) = (Disk::default(), r#"["n1","n2"]"#);
+    let mut disk = Disk::default();
+    let ids = r#"["n1","n2"]"#;
     let limits = Limits { staged_bytes: 40, ..limits() };
-    let (mut node, mut checkpoints) = (begun(limits, &mut disk, ids), BTreeSet::new());
+    let mut node = begun(limits, &mut disk, ids);
+    let mut checkpoints = BTreeSet::new();
+
     for seq in 0..60 {
         receive(&mut node, at(1), "n2", seq, &(1_000_000_007 * seq).to_string());
         let member = node.member_mut().unwrap();
         let ticket = member.save_now(at(1));
         member.compact_log();
+
         let number = write(&mut node, &mut disk, at(1)).unwrap();
         assert!(!node.member().unwrap().is_saved(ticket));
         node.handle_persisted(at(1), number);
         assert!(node.member().unwrap().is_saved(ticket), "{seq}");
+
         assert_eq!(node_with(limits, &disk, 5, ids, at(2)).member().unwrap().store().set.len() as u64, seq + 1);
         checkpoints.extend(disk.0.keys().next().copied());
     }
+
+    // The log was rewritten several times, and a checkpoint took more than two batches.
     assert!((3..30).contains(&checkpoints.len()), "{checkpoints:?}");
 }
 
@@ -67,11 +77,13 @@ fn a_timed_out_client_gets_no_late_reply() {
             let mut node = begun(limits(), &mut disk, r#"["n1"]"#);
             assert!(ask(&mut node, at(1), r#""type":"broadcast","message":7"#).is_empty());
             let number = write(&mut node, &mut disk, at(1)).unwrap();
+
             if is_full {
                 node.handle_disk_full(at(1 + waited_ms), number);
             } else {
                 node.handle_persisted(at(1 + waited_ms), number);
             }
+
             let output = drain_output(&mut node, at(1 + waited_ms));
             assert_eq!(output.len(), replies, "full: {is_full}, after {waited_ms} ms: {output:?}");
         }
@@ -85,10 +97,13 @@ fn a_restart_keeps_the_row_and_acknowledged_writes() {
         let mut node = node(&disk, 5, r#"["n1"]"#, at(incarnation));
         sync(&mut node, &mut disk, at(incarnation));
         drain_output(&mut node, at(incarnation));
+
         let member = node.member().unwrap();
-        assert_eq!((member.incarnation(), member.replica().causality.rows.len()), (4 + incarnation, 1));
+        assert_eq!(member.incarnation(), 4 + incarnation);
+        assert_eq!(member.replica().causality.rows.len(), 1);
         assert_eq!(member.store().counter.value(), 3 * i128::from(incarnation - 1));
         assert_eq!(member.store().set.len() as u64, incarnation - 1);
+
         for body in [
             r#""type":"add","delta":3"#.to_owned(),
             format!(r#""type":"broadcast","message":"v{incarnation}""#),
@@ -96,6 +111,7 @@ fn a_restart_keeps_the_row_and_acknowledged_writes() {
         ] {
             assert!(ask(&mut node, at(incarnation), &body).is_empty());
         }
+
         sync(&mut node, &mut disk, at(incarnation));
         assert_eq!(drain_output(&mut node, at(incarnation)).len(), 3);
         let (value, _) = node.member().unwrap().store().map.get(Value::Text("k")).unwrap();
@@ -112,14 +128,17 @@ fn full_disk_queues_reject_writes_without_side_effects() {
         node.recover("n1", ["n1"]).unwrap().finish(at(0)).unwrap();
         let mut disk = Disk::default();
         sync(&mut node, &mut disk, at(0));
+
         let mut answered = Vec::new();
         while answered.is_empty() {
-            answered = ask(&mut node, at(1), r#""type":"broadcast","message":"a value","#.trim_end_matches(','));
+            answered = ask(&mut node, at(1), r#""type":"broadcast","message":"a value""#);
             answered.extend(ask(&mut node, at(1), r#""type":"add","delta":1"#));
         }
+
         assert!(node.is_backlogged());
         assert!(answered[0].contains(r#""code": 11"#) && answered[0].contains(what), "{answered:?}");
         assert!(!ask(&mut node, at(1), r#""type":"read""#).is_empty(), "reads should still be served");
+
         let waiting = node.stats().staged;
         sync(&mut node, &mut disk, at(2));
         assert_eq!(drain_output(&mut node, at(2)).len() as u64, waiting, "each accepted change should be acknowledged");
@@ -135,15 +154,18 @@ fn a_full_disk_fails_pending_writes_and_is_retried_after_1_s() {
     assert!(ask(&mut node, at(1), r#""type":"add","delta":7"#).is_empty());
     let full = node.poll_persist(at(1), &mut Vec::new()).unwrap().unwrap();
     assert!(ask(&mut node, at(1), r#""type":"add","delta":8"#).is_empty());
+
     node.handle_disk_full(at(2), full.number);
     let refused = drain_output(&mut node, at(2));
     assert!(refused.len() == 2 && refused.iter().all(|line| line.contains(r#""code": 11"#)), "{refused:?}");
     assert!(ask(&mut node, at(3), r#""type":"add","delta":1"#)[0].contains("disk is full"));
+
     assert_eq!(write(&mut node, &mut disk, at(900)), None);
     assert_eq!(node.poll_timeout().map(|wakeup| wakeup.at), Some(at(1_002).at));
     sync(&mut node, &mut disk, at(1_002));
     assert!(ask(&mut node, at(1_003), r#""type":"add","delta":2"#).is_empty());
     sync(&mut node, &mut disk, at(1_003));
+
     assert_eq!(node.member().unwrap().store().counter.value(), 2);
     assert_eq!(self::node(&disk, 6, r#"["n1"]"#, at(2_000)).member().unwrap().store().counter.value(), 2);
 }
@@ -151,16 +173,23 @@ fn a_full_disk_fails_pending_writes_and_is_retried_after_1_s() {
 #[test]
 fn a_log_with_many_deleted_keys_fits_a_small_node() {
     let few = Limits { keys: 8, ..limits() };
-    let (mut disk, mut rng) = (Disk::default(), Rng::new(5));
+    let mut disk = Disk::default();
+    let mut rng = Rng::new(5);
     let mut held: BTreeMap<i64, i64> = BTreeMap::new();
-    for life in 0..40 {
-        let mut node = node_with(few, &disk, 5 + life, r#"["n1"]"#, at(life * 100));
-        sync(&mut node, &mut disk, at(life * 100));
+    for restart in 0..40 {
+        let mut node = node_with(few, &disk, 5 + restart, r#"["n1"]"#, at(restart * 100));
+        sync(&mut node, &mut disk, at(restart * 100));
+
         let found = node.member().unwrap().store().map.iter().map(|(key, value, _)| (key, value));
         let expected = held.iter().map(|(key, value)| (Value::Int(*key), Value::Int(*value)));
-        assert!(found.collect::<std::collections::HashMap<_, _>>() == expected.collect(), "epoch {life}: {held:?}");
+        assert!(
+            found.collect::<std::collections::HashMap<_, _>>() == expected.collect(),
+            "restart {restart}: {held:?}"
+        );
+
         for turn in 0..30 {
-            let (key, now) = (rng.below(1_000) as i64, at(life * 100 + turn));
+            let key = rng.below(1_000) as i64;
+            let now = at(restart * 100 + turn);
             let change = if held.len() >= 7 || rng.chance(300) {
                 let Some((key, _)) = held.pop_first() else { continue };
                 Change::Delete { key: Value::Int(key) }
@@ -180,14 +209,14 @@ fn the_log_stays_within_a_multiple_of_the_state() {
     let mut disk = Disk::default();
     let mut node = node(&disk, 5, r#"["n1"]"#, at(0));
     let mut max = 0;
+
     for turn in 0..100_000 {
-        node.member_mut()
-            .unwrap()
-            .update(at(turn), Change::Write { key: Value::Int(1), value: Value::Int(7) })
-            .unwrap();
+        let change = Change::Write { key: Value::Int(1), value: Value::Int(7) };
+        node.member_mut().unwrap().update(at(turn), change).unwrap();
         sync(&mut node, &mut disk, at(turn));
         max = max.max(disk.size());
     }
+
     assert!(max < 40_000, "{max} bytes");
     assert!(matches!(
         Member::poll_transmit(node.member_mut().unwrap(), at(0), &mut Vec::new()),
@@ -198,15 +227,20 @@ fn the_log_stays_within_a_multiple_of_the_state() {
 #[test]
 fn a_disk_that_fills_during_a_checkpoint_keeps_the_old_log() {
     // The state spans several batches, and the log is rewritten every few changes.
-    let (mut disk, mut now, mut refused) = (Disk::default(), 0, 0);
+    let mut disk = Disk::default();
+    let mut now = 0;
+    let mut refused = 0;
     let read = |disk: &Disk, now| node_with(Limits { staged_bytes: 256, ..limits() }, disk, 5, r#"["n1"]"#, at(now));
     let mut node = read(&disk, now);
     sync(&mut node, &mut disk, at(now));
+
     for turn in 0..2_000 {
         let change = Change::Write { key: Value::Int(turn % 60), value: Value::Int(turn) };
         node.member_mut().unwrap().update(at(now), change).expect("the table has capacity");
+
         // The disk rejects, once, each batch that would let it drop earlier ones.
-        let (mut bytes, mut was_refused) = (Vec::new(), false);
+        let mut bytes = Vec::new();
+        let mut was_refused = false;
         while let Some(batch) = node.poll_persist(at(now), &mut bytes).unwrap() {
             let forgets = disk.0.keys().next().is_some_and(|first| *first < batch.forget_before);
             if forgets && !was_refused {
@@ -215,7 +249,7 @@ fn a_disk_that_fills_during_a_checkpoint_keeps_the_old_log() {
                 node.handle_disk_full(at(now), batch.number);
                 now += 1_000;
             } else {
-                disk.keep(batch, std::mem::take(&mut bytes));
+                disk.keep(batch, bytes.clone());
                 node.handle_persisted(at(now), batch.number);
                 // Power may fail here.
                 read(&disk, now);
@@ -223,6 +257,7 @@ fn a_disk_that_fills_during_a_checkpoint_keeps_the_old_log() {
             bytes.clear();
         }
     }
+
     assert!(refused > 3, "only {refused} batches were refused");
 }
 
@@ -234,6 +269,7 @@ fn the_first_changes_are_checkpointed_once_durable() {
         let mut node = read(&disk);
         drain_output(&mut node, at(0));
         sync(&mut node, &mut disk, at(0));
+
         for seq in 0..first + 3 {
             if seq == first {
                 for key in 2..12 {
@@ -246,8 +282,10 @@ fn the_first_changes_are_checkpointed_once_durable() {
             sync(&mut node, &mut disk, at(seq * 300 + 250));
             drain_output(&mut node, at(seq * 300 + 250));
         }
+
         let back = read(&disk);
         let keys = back.member().unwrap().store().map.len();
+        // The peer's key, and the node's own ten.
         assert_eq!(keys, 11, "all keys should be recovered after {first} changes of a peer");
     }
 }
@@ -274,16 +312,21 @@ fn restore_backup(start: Start, start_ms: u64) {
     ask(&mut first, at(1), r#""type":"add","delta":10"#);
     sync(&mut first, &mut disk, at(1));
     let backup = disk.clone();
+
     ask(&mut first, at(2), r#""type":"add","delta":3"#);
     ask(&mut first, at(2), r#""type":"broadcast","message":1"#);
     sync(&mut first, &mut disk, at(2));
-    (3..3_000).for_each(|ms| talk_once(&mut first, &mut peer, ms));
-    assert_eq!((peer.store().counter.value(), peer.store().set.len()), (13, 1));
+    for ms in 3..3_000 {
+        talk_once(&mut first, &mut peer, ms);
+    }
+    assert_eq!(peer.store().counter.value(), 13);
+    assert_eq!(peer.store().set.len(), 1);
 
     let mut disk = backup;
     let mut restored = node(&disk, 900, &ids, at(start_ms));
     sync(&mut restored, &mut disk, at(5_000));
     assert!(drain_output(&mut restored, at(5_000))[0].contains("init_ok"));
+
     let refused = ask(&mut restored, at(5_001), r#""type":"add","delta":5"#);
     assert!(refused.is_empty(), "the write should wait for a peer: {refused:?}");
     assert_eq!(write(&mut restored, &mut disk, at(5_002)), None);
@@ -291,15 +334,22 @@ fn restore_backup(start: Start, start_ms: u64) {
         talk_once(&mut restored, &mut peer, ms);
         sync(&mut restored, &mut disk, at(ms));
     }
+
     let member = restored.member().unwrap();
-    assert_eq!((member.incarnation(), member.store().counter.value(), member.store().set.len()), (901, 13, 1));
+    assert_eq!(member.incarnation(), 901);
+    assert_eq!(member.store().counter.value(), 13);
+    assert_eq!(member.store().set.len(), 1);
+
     ask(&mut restored, at(8_000), r#""type":"add","delta":5"#);
     for ms in 8_000..12_000 {
         sync(&mut restored, &mut disk, at(ms));
         talk_once(&mut restored, &mut peer, ms);
     }
-    assert_eq!((peer.store().counter.value(), restored.member().unwrap().store().counter.value()), (18, 18));
-    assert!(restored.is_settled() && peer.is_settled());
+
+    assert_eq!(peer.store().counter.value(), 18);
+    assert_eq!(restored.member().unwrap().store().counter.value(), 18);
+    assert!(restored.is_settled());
+    assert!(peer.is_settled());
 }
 
 /// The acknowledged changes, which the node must still have after any crash.
@@ -307,20 +357,29 @@ fn restore_backup(start: Start, start_ms: u64) {
 struct Acknowledged {
     values: BTreeSet<u64>,
     sum: i128,
-    /// For each key, the last acknowledged value and the values that may have overwritten it since.
-    keys: BTreeMap<u64, (u64, BTreeSet<u64>)>,
-    /// Changes that were unanswered at a crash, each of which may have been applied.
+    keys: BTreeMap<u64, Possible>,
+    /// The unanswered requests, by id. After a crash, each of them may have been applied.
     open: Vec<(u64, Op)>,
+}
+
+/// The values that a key may have after a crash.
+#[derive(Debug, Default)]
+struct Possible {
+    /// The last acknowledged or recovered value.
+    last: Option<u64>,
+    /// The values that may have overwritten it since.
+    newer: BTreeSet<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Op {
     Value(u64),
     Add(i64),
-    Write(u64, u64),
+    Write { key: u64, value: u64 },
 }
 
 impl Acknowledged {
+    /// Records the outcome of each request that these lines answer.
     fn receive(&mut self, lines: &[String]) {
         for line in lines {
             let Some(id) = line.split("in_reply_to\": ").nth(1).and_then(|rest| rest.split(',').next()) else {
@@ -328,24 +387,32 @@ impl Acknowledged {
             };
             let id: u64 = id.parse().unwrap();
             let Some(at) = self.open.iter().position(|(open, _)| *open == id) else { continue };
+            let (_, op) = self.open.remove(at);
+
             if line.contains("error") {
                 assert!(line.contains(r#""code": 11"#), "a failed change should return a definite error: {line}");
-                self.open.remove(at);
                 continue;
             }
-            match self.open.remove(at).1 {
-                Op::Value(value) => drop(self.values.insert(value)),
+            match op {
+                Op::Value(value) => _ = self.values.insert(value),
                 Op::Add(delta) => self.sum += i128::from(delta),
-                Op::Write(key, value) => {
-                    let newer = self
-                        .open
-                        .iter()
-                        .filter(|(other, op)| *other > id && matches!(op, Op::Write(k, _) if *k == key));
-                    let newer = newer.map(|(_, op)| if let Op::Write(_, value) = op { *value } else { 0 }).collect();
-                    self.keys.insert(key, (value, newer));
+                Op::Write { key, value } => {
+                    let newer = self.open_writes_after(id, key);
+                    self.keys.insert(key, Possible { last: Some(value), newer });
                 }
             }
         }
+    }
+
+    /// The values of the unanswered writes to `key` that were requested after request `id`.
+    fn open_writes_after(&self, id: u64, key: u64) -> BTreeSet<u64> {
+        let later = self.open.iter().filter(|(other, _)| *other > id);
+        later
+            .filter_map(|(_, op)| match *op {
+                Op::Write { key: other, value } if other == key => Some(value),
+                _ => None,
+            })
+            .collect()
     }
 
     /// Checks a node that has just recovered. Its state determines the outcome of unanswered requests.
@@ -354,6 +421,7 @@ impl Acknowledged {
         for value in &self.values {
             assert!(store.set.contains(Value::Int(*value as i64)), "seed {seed}: {value} is lost");
         }
+
         let open: Vec<i128> = self
             .open
             .iter()
@@ -367,22 +435,24 @@ impl Acknowledged {
             store.counter.value()
         );
         self.sum = store.counter.value();
-        for (_, op) in std::mem::take(&mut self.open) {
-            if let Op::Write(key, value) = op {
-                self.keys.entry(key).or_insert((u64::MAX, BTreeSet::new())).1.insert(value);
+
+        for (_, op) in &self.open {
+            if let Op::Write { key, value } = *op {
+                self.keys.entry(key).or_default().newer.insert(value);
             }
         }
-        for (key, (last, newer)) in &mut self.keys {
-            let found = store.map.get(Value::Int(*key as i64)).map(|(value, _)| value);
-            let is = |value: &u64| found == Some(Value::Int(*value as i64));
-            assert!(
-                is(last) || newer.iter().any(is) || *last == u64::MAX && found.is_none(),
-                "seed {seed}: key {key}: {found:?}"
-            );
-            *last = match found {
-                Some(Value::Int(value)) => value as u64,
-                _ => u64::MAX,
+        self.open.clear();
+
+        for (key, Possible { last, newer }) in &mut self.keys {
+            let found = match store.map.get(Value::Int(*key as i64)) {
+                Some((Value::Int(value), _)) => Some(value as u64),
+                Some((other, _)) => panic!("seed {seed}: key {key}: {other:?} was never written"),
+                None => None,
             };
+            let is_newer = found.is_some_and(|value| newer.contains(&value));
+            assert!(found == *last || is_newer, "seed {seed}: key {key}: {found:?}");
+
+            *last = found;
             newer.clear();
         }
     }
@@ -393,8 +463,9 @@ struct Crashes {
     seed: u64,
     rng: Rng,
     ms: u64,
+    /// The id of the last request.
     id: u64,
-    told: Acknowledged,
+    acknowledged: Acknowledged,
     disk: Disk,
     /// The batch being written.
     in_flight: Option<(Batch, Vec<u8>)>,
@@ -412,7 +483,7 @@ impl Crashes {
             rng: Rng::new(seed),
             ms: 1,
             id: 1,
-            told: Acknowledged::default(),
+            acknowledged: Acknowledged::default(),
             disk: Disk::default(),
             in_flight: None,
             peer: peer(),
@@ -421,9 +492,9 @@ impl Crashes {
         }
     }
 
-    fn come_back(&mut self, incarnation: u64) -> Node<Heap> {
+    fn recover(&mut self, incarnation: u64) -> Node<Heap> {
         let node = node(&self.disk, incarnation, r#"["n1","n2"]"#, at(self.ms));
-        self.told.check(&node, self.seed);
+        self.acknowledged.check(&node, self.seed);
         node
     }
 
@@ -439,14 +510,15 @@ impl Crashes {
             }
             2 => {
                 let key = self.rng.below(5);
-                (Op::Write(key, id), format!(r#""type":"write","key":{key},"value":{id}"#))
+                (Op::Write { key, value: id }, format!(r#""type":"write","key":{key},"value":{id}"#))
             }
             _ => {
                 let _ = self.peer.update(at(self.ms), Change::Broadcast(Value::Int(1_000_000 + id as i64)));
                 return;
             }
         };
-        self.told.open.push((id, op));
+
+        self.acknowledged.open.push((id, op));
         let line = format!(r#"{{"src":"c1","dest":"n1","body":{{{body},"msg_id":{id}}}}}"#);
         node.handle_line(at(self.ms), line.as_bytes()).unwrap();
     }
@@ -462,6 +534,7 @@ impl Crashes {
             Some(waits) => self.in_flight = Some(waits),
             None => self.poll(node),
         }
+
         if self.rng.chance(10) {
             node.member_mut().unwrap().compact_log();
         }
@@ -482,17 +555,20 @@ impl Crashes {
     /// Delivers the node's output to the client and the peer. The peer may report a higher incarnation.
     fn talk(&mut self, node: &mut Node<Heap>) {
         let mut lines = drain_output(node, at(self.ms));
+
         if self.rng.chance(8) {
             self.shown += 1;
             let incarnation = node.member().unwrap().incarnation() + self.rng.below(3);
             shows(node, at(self.ms), "n2", incarnation, 1);
             lines.extend(drain_output(node, at(self.ms)));
         }
-        self.told.receive(&lines);
+
+        self.acknowledged.receive(&lines);
         for line in &lines {
             let _ = self.peer.handle_line(at(self.ms), line.trim_end().as_bytes());
         }
         self.check_dots();
+
         if self.rng.chance(700) {
             talk_once(node, &mut self.peer, self.ms);
         }
@@ -500,20 +576,23 @@ impl Crashes {
 
     /// Checks that no dot seen by the peer identifies two changes.
     fn check_dots(&mut self) {
-        let rows = &self.peer.replica().causality;
-        for (row, _) in rows.rows.iter().filter(|(row, _)| rows.name(*row).0 == "n1") {
+        let causality = &self.peer.replica().causality;
+        for (row, _) in causality.rows.iter().filter(|(row, _)| causality.name(*row).0 == "n1") {
             let mut cursor = self.peer.store().seek(row, 0);
-            while let Some((seq, entry)) = self.peer.store().next(&mut cursor, rows) {
+            while let Some((seq, entry)) = self.peer.store().next(&mut cursor, causality) {
                 let entry = format!("{entry:?}");
-                let seen = self.dots.entry((rows.name(row).1, seq)).or_insert_with(|| entry.clone());
+                let seen = self.dots.entry((causality.name(row).1, seq)).or_insert_with(|| entry.clone());
                 assert_eq!(*seen, entry, "seed {}", self.seed);
             }
         }
     }
 
     /// Simulates a power failure, which the batch in flight may or may not survive.
-    fn cut(&mut self) {
-        if let Some((batch, bytes)) = self.in_flight.take().filter(|_| self.rng.chance(500)) {
+    fn cut_power(&mut self) {
+        let in_flight = self.in_flight.take();
+        if let Some((batch, bytes)) = in_flight
+            && self.rng.chance(500)
+        {
             self.disk.keep(batch, bytes);
         }
     }
@@ -523,8 +602,8 @@ impl Crashes {
 fn a_crash_at_any_step_loses_no_acknowledged_write() {
     for_seeds(60, |seed| {
         let mut run = Crashes::new(seed);
-        for life in 0..12 {
-            let mut node = run.come_back(10 + life);
+        for restart in 0..12 {
+            let mut node = run.recover(10 + restart);
             drain_output(&mut node, at(run.ms));
             for _ in 0..run.rng.below(120) {
                 run.ms += run.rng.below(40);
@@ -532,11 +611,12 @@ fn a_crash_at_any_step_loses_no_acknowledged_write() {
                 run.write(&mut node);
                 run.talk(&mut node);
             }
-            run.cut();
+            run.cut_power();
         }
-        let last = run.come_back(99);
-        let rows = &last.member().unwrap().replica().causality;
-        let lives = rows.rows.iter().filter(|(row, _)| rows.name(*row).0 == "n1").count();
-        assert!(lives <= 1 + run.shown, "seed {seed}: a crash must not start an epoch, but there are {lives}");
+
+        let last = run.recover(99);
+        let causality = &last.member().unwrap().replica().causality;
+        let epochs = causality.rows.iter().filter(|(row, _)| causality.name(*row).0 == "n1").count();
+        assert!(epochs <= 1 + run.shown, "seed {seed}: a crash must not start an epoch, but there are {epochs}");
     });
 }

@@ -1,5 +1,5 @@
-//! Compares the golden vectors of `docs/internals/records.md` with the batches that a node writes, and tests recovery from
-//! corrupt logs.
+//! Compares the golden vectors of `docs/internals/records.md` with the batches that a node writes, and tests recovery
+//! from corrupt logs.
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Change, Config, Member, Node, Now, RecoveryError, Value};
@@ -30,11 +30,14 @@ fn written() -> Vec<(&'static str, Vec<u8>)> {
     let now = Now::monotonic_ms(0);
     let mut n1 = Member::<Heap>::join(CONFIG, "n1", ["n1", "n2", "n3"], now).unwrap();
     let begin = batch(&mut n1);
+
     n1.update(now, Change::Broadcast(Value::Int(42))).unwrap();
     n1.update(now, Change::Add(-2)).unwrap();
     n1.update(now, Change::Write { key: Value::Text("k"), value: Value::Text("new") }).unwrap();
     let changes = batch(&mut n1);
-    let line = r#"{"src":"n2","dest":"n1","body":{"type":"gossip","inc":3,"digest":{"n2@3":3},"data":[["n2@3",0,[1],5,["p",6]]]}}"#;
+
+    let data = r#""digest":{"n2@3":3},"data":[["n2@3",0,[1],5,["p",6]]]"#;
+    let line = format!(r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip","inc":3,{data}}}}}"#);
     n1.handle_line(now, line.as_bytes()).unwrap();
     n1.update(now, Change::Add(1)).unwrap();
     vec![("begin", begin), ("changes", changes), ("state", batch(&mut n1))]
@@ -61,6 +64,7 @@ fn recovered(log: &[Vec<u8>]) -> Result<Node<Heap>, RecoveryError> {
     let init =
         r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1","n2","n3"]}}"#;
     node.handle_line(Now::monotonic_ms(0), init.as_bytes()).unwrap();
+
     let mut recovery = node.recovery().unwrap();
     for (at, batch) in log.iter().enumerate() {
         recovery.read(at as u64 + 1, batch)?;
@@ -72,8 +76,10 @@ fn recovered(log: &[Vec<u8>]) -> Result<Node<Heap>, RecoveryError> {
 #[test]
 fn a_log_with_another_node_order_gets_a_new_checkpoint() {
     let begin = written().swap_remove(0).1;
+    // The first record, of 15 bytes, names the cluster. A record of kind 8 lists further nodes.
     let (cluster, rest) = begin.split_at(15);
     let whole = [cluster, b"\x08\x02\x01a\x01c", rest].concat();
+
     // The first checkpoint omitted b.
     for (nodes, needs_checkpoint) in [(b"\x08\x03\x01a\x01c\x01b", false), (b"\x08\x03\x01a\x01b\x01c", true)] {
         let mut node = recovered(&[whole.clone(), [cluster, nodes].concat()]).unwrap();
@@ -85,13 +91,19 @@ fn a_log_with_another_node_order_gets_a_new_checkpoint() {
 fn a_foreign_or_incompatible_log_is_rejected_with_a_reason() {
     let log: Vec<Vec<u8>> = written().into_iter().map(|(_, bytes)| bytes).collect();
     assert_eq!(read(&log), Ok(()));
+
+    // Byte 1 is the version, byte 4 the digit of the node's own id, and bytes 11 and 14 those of n2 and n3.
     let changed = |bytes: &[(usize, u8)]| {
         let mut log = log.clone();
-        bytes.iter().for_each(|(at, byte)| log[0][*at] = *byte);
+        for (at, byte) in bytes {
+            log[0][*at] = *byte;
+        }
         read(&log)
     };
+
     assert_eq!(changed(&[(1, 9)]), Err(RecoveryError::Version { found: 9 }));
     assert_eq!(changed(&[(4, b'2')]), Err(RecoveryError::OtherNode));
+
     // First n2 is the only member of the logged list that remains, and then none does.
     assert_eq!(changed(&[(14, b'4')]), Ok(()));
     assert_eq!(changed(&[(11, b'4'), (14, b'5')]), Err(RecoveryError::OtherMembers));

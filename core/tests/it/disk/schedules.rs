@@ -1,4 +1,4 @@
-//! Regression tests for a node with a disk. Each order of events here once violated a rule.
+//! Orders of events that are hard for a node with a disk.
 
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Applied, Change, Config, Event, JoinError, Node, Options, RecoveryError, Value};
@@ -19,15 +19,18 @@ fn a_transaction_is_atomic_with_a_disk() {
     let mut disk = Disk::default();
     let mut node = begun(Limits { keys: 4, ..limits() }, &mut disk, r#"["n1"]"#);
     let keys = |node: &Node<Heap>| node.member().unwrap().store().map.len();
+
     // Two changes are staged and each may need a key, so only two of the next three fit.
     assert!(ask(&mut node, at(1), r#""type":"write","key":1,"value":1"#).is_empty());
     assert!(ask(&mut node, at(1), r#""type":"write","key":1,"value":2"#).is_empty());
     let three = r#""type":"txn","txn":[["w",2,2],["w",3,3],["w",4,4]]"#;
     let refused = ask(&mut node, at(1), three);
     assert!(refused.len() == 1 && refused[0].contains(r#""code": 11"#), "{refused:?}");
+
     sync(&mut node, &mut disk, at(2));
     assert_eq!(count(&drain_output(&mut node, at(2)), "write_ok"), 2);
     assert_eq!(keys(&node), 1, "no write of the rejected transaction should be applied");
+
     assert!(ask(&mut node, at(3), three).is_empty());
     sync(&mut node, &mut disk, at(3));
     assert_eq!(count(&drain_output(&mut node, at(3)), "txn_ok"), 1);
@@ -49,12 +52,14 @@ fn returned() -> (Disk, Node<Heap>) {
 fn only_output_naming_the_incarnation_waits_for_its_sync() {
     let (mut disk, mut node) = returned();
     assert_eq!(count(&drain_output(&mut node, at(2_000)), "init_ok"), 1);
+
     let number = write(&mut node, &mut disk, at(2_000)).unwrap();
     assert!(ask(&mut node, at(2_001), r#""type":"generate""#).is_empty(), "a generated id should wait for the sync");
     let read = ask(&mut node, at(2_001), r#""type":"kv_read","key":1"#);
     assert!(read.len() == 1 && read[0].contains(r#""value": 7"#), "{read:?}");
     let unknown = ask(&mut node, at(2_001), r#""type":"foo""#);
     assert!(unknown.len() == 1 && unknown[0].contains("foo"), "{unknown:?}");
+
     node.handle_persisted(at(2_002), number);
     assert_eq!(count(&drain_output(&mut node, at(2_002)), "generate_ok"), 1);
 }
@@ -63,6 +68,7 @@ fn only_output_naming_the_incarnation_waits_for_its_sync() {
 fn an_initially_full_disk_blocks_writes_but_not_reads() {
     let (_, mut node) = returned();
     let mut lines = drain_output(&mut node, at(2_000));
+
     for ms in 2_000..6_000 {
         if let Some(batch) = node.poll_persist(at(ms), &mut Vec::new()).unwrap() {
             node.handle_disk_full(at(ms), batch.number);
@@ -74,6 +80,7 @@ fn an_initially_full_disk_blocks_writes_but_not_reads() {
         node.handle_timeout(at(ms));
         lines.extend(drain_output(&mut node, at(ms)));
     }
+
     let counts = ["init_ok", "kv_read_ok", "disk is full", "add_ok"].map(|what| count(&lines, what));
     assert_eq!(counts, [1, 4, 4, 0], "{lines:?}");
 }
@@ -100,12 +107,15 @@ fn live_on(records: &[u8]) {
     drop(begun(limits(), &mut disk, r#"["n1","n2","n3"]"#));
     let next = disk.0.keys().last().unwrap() + 1;
     disk.0.insert(next, records.to_vec());
+
     let mut node = Node::<Heap>::with_limits(Config { incarnation: 9, ..DURABLE }, limits()).unwrap();
     let mut recovery = node.recover("n1", ["n1", "n2", "n3"]).unwrap();
-    let is_read = disk.0.iter().all(|(number, batch)| recovery.read(*number, batch).is_ok());
-    if !is_read || recovery.finish(at(1)).is_err() {
+    let read = disk.0.iter().try_for_each(|(number, batch)| recovery.read(*number, batch));
+    let outcome = read.and_then(|()| recovery.finish(at(1)));
+    if outcome.is_err() {
         return;
     }
+
     for ms in [1, 300, 1_500, 3_000] {
         sync(&mut node, &mut disk, at(ms));
         let write = Change::Write { key: Value::Int(1), value: Value::Int(3) };
@@ -130,7 +140,8 @@ fn arbitrary_numbers_in_a_log_cause_no_panic() {
     let max = u64::MAX;
     let entry = [0, 0x40, 2, 0xff];
     let skip = [&[0xfe][..], &varint(max - 9), &entry].concat();
-    let rows = |count: u64| (0..count).flat_map(|life| record(COVERED, &[0, 100 + life, 1], &[])).collect::<Vec<_>>();
+
+    let rows = |count: u64| (0..count).flat_map(|epoch| record(COVERED, &[0, 100 + epoch, 1], &[])).collect::<Vec<_>>();
     let logs = [
         ("changes from 0 without an entry", record(CHANGES, &[0, 5, 0], &[0xff])),
         ("changes from 0", record(CHANGES, &[0, 5, 0], &entry)),
@@ -148,8 +159,14 @@ fn arbitrary_numbers_in_a_log_cause_no_panic() {
         ("a skip to the end of all dots", record(STATE, &[1, 7, 3], &skip)),
         ("more rows than fit", [rows(70), record(INCARNATION, &[7, 99, 0, 0], &[])].concat()),
     ];
-    let panics = |(_, log): &&(&str, Vec<u8>)| std::panic::catch_unwind(|| live_on(log)).is_err();
-    let failed: Vec<_> = logs.iter().filter(panics).map(|(what, _)| what).collect();
+
+    let mut failed = Vec::new();
+    for (what, log) in logs {
+        let outcome = std::panic::catch_unwind(|| live_on(&log));
+        if outcome.is_err() {
+            failed.push(what);
+        }
+    }
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
@@ -159,18 +176,22 @@ fn the_log_of_a_nearly_full_store_is_readable() {
     let ids = r#"["n1","n2","n3"]"#;
     let mut disk = Disk::default();
     let mut node = begun(limits, &mut disk, ids);
+
     let mut write = |ms, from, seq, key, len, age| {
         let entry = format!(r#"["w",{key},"{}",{}]"#, "x".repeat(len), WALL_US + age);
         receive(&mut node, at(ms), from, seq, &entry);
         sync(&mut node, &mut disk, at(ms + 300));
     };
+
     write(1, "n2", 0, 1, 80, 0);
     write(1, "n3", 0, 2, 80, 0);
     write(1, "n2", 1, 3, 5, 1);
+
     // Key 2 shrinks, which makes space for a long value of key 3. The log has the row of `n2` first.
     receive(&mut node, at(400), "n3", 1, &format!(r#"["w",2,"xxxxx",{}]"#, WALL_US + 2));
     receive(&mut node, at(400), "n2", 2, &format!(r#"["w",3,"{}",{}]"#, "x".repeat(80), WALL_US + 3));
     sync(&mut node, &mut disk, at(700));
+
     let back = node_with(limits, &disk, 9, ids, at(800));
     let lengths = [1, 2, 3].map(|key| match back.member().unwrap().store().map.get(Value::Int(key)) {
         Some((Value::Text(text), _)) => text.len(),
@@ -186,19 +207,25 @@ fn a_node_without_a_free_row_recovers_acknowledged_writes() {
     let mut disk = Disk::default();
     let mut node = begun(limits, &mut disk, ids);
     receive(&mut node, at(1), "n2", 0, "1");
-    let (mut ms, mut made, mut refused) = (10, 0, 0);
+
+    let mut ms = 10;
+    let mut made = 0;
+    let mut refused = 0;
     for _ in 0..6 {
         let mut lines = ask(&mut node, at(ms), r#""type":"add","delta":1"#);
         sync(&mut node, &mut disk, at(ms));
         lines.extend(drain_output(&mut node, at(ms)));
         made += count(&lines, "add_ok");
         refused += count(&lines, "version vector full");
+
+        // A higher incarnation of its own name makes the node start another epoch, which needs a row.
         let larger = node.member().unwrap().incarnation() + 10;
         shows(&mut node, at(ms), "n2", larger, 1);
         ms += 40_000;
         node.handle_timeout(at(ms));
         sync(&mut node, &mut disk, at(ms));
     }
+
     assert!(made >= 3 && refused > 0, "{made} made, {refused} refused");
     let back = node_with(limits, &disk, 900, ids, at(ms + 1));
     assert_eq!(back.member().unwrap().store().counter.value(), made as i128);
@@ -210,6 +237,7 @@ fn strings_above_a_lowered_limit_are_not_reported_as_damage() {
     let mut node = begun(limits(), &mut disk, r#"["n1"]"#);
     ask(&mut node, at(1), r#""type":"broadcast","message":"0123456789""#);
     sync(&mut node, &mut disk, at(1));
+
     let shorter = Limits { text_bytes: 8, ..limits() };
     let mut again = Node::<Heap>::with_limits(Config { incarnation: 9, ..DURABLE }, shorter).unwrap();
     let mut recovery = again.recover("n1", ["n1"]).unwrap();
@@ -229,7 +257,7 @@ fn fill(node: &mut Node<Heap>, disk: &mut Disk, capacity: usize, ms: &mut u64) -
             if disk.size() + bytes.len() > capacity {
                 node.handle_disk_full(at(*ms), batch.number);
             } else {
-                disk.keep(batch, std::mem::take(&mut bytes));
+                disk.keep(batch, bytes.clone());
                 node.handle_persisted(at(*ms), batch.number);
             }
             bytes.clear();
@@ -240,9 +268,12 @@ fn fill(node: &mut Node<Heap>, disk: &mut Disk, capacity: usize, ms: &mut u64) -
 
 #[test]
 fn a_checkpoint_resumes_after_a_full_disk() {
-    let (mut disk, mut ms) = (Disk::default(), 0);
+    let mut disk = Disk::default();
+    let mut ms = 0;
     let mut node = begun(Limits { staged_bytes: 400, ..limits() }, &mut disk, r#"["n1"]"#);
-    assert!(fill(&mut node, &mut disk, 12_000, &mut ms) > 1_000);
+    let made = fill(&mut node, &mut disk, 12_000, &mut ms);
+    assert!(made > 1_000);
+
     let first = *disk.0.keys().next().unwrap();
     // Space is freed gradually, never enough for the whole state at once.
     for _ in 0..16 {
@@ -264,13 +295,16 @@ fn a_restored_backup_waits_for_the_most_advanced_peer() {
         ask(&mut first, at(1), r#""type":"broadcast","message":1"#);
         sync(&mut first, &mut disk, at(1));
         let saved = first.member().unwrap().latest_change();
+
         // After the backup there was another change, which only `n3` received.
         let mut node = node(&disk, 900, &ids, at(5_000));
         sync(&mut node, &mut disk, at(5_000));
         drain_output(&mut node, at(5_000));
+
         assert!(ask(&mut node, at(5_001), r#""type":"broadcast","message":3"#).is_empty());
         shows(&mut node, at(5_002), "n2", 5, saved);
         assert_eq!(write(&mut node, &mut disk, at(5_002)), None, "{start:?}: the change would reuse a dot");
+
         shows(&mut node, at(5_003), "n3", 5, saved + 1);
         node.handle_timeout(at(5_100));
         assert!(node.member().unwrap().incarnation() > 900);
@@ -284,6 +318,7 @@ fn an_applied_write_is_never_reported_as_rejected() {
     for is_full in [false, true] {
         let mut disk = Disk::default();
         let mut node = begun(limits(), &mut disk, r#"["n1","n2"]"#);
+
         ask(&mut node, at(1), r#""type":"add","delta":1"#);
         let number = write(&mut node, &mut disk, at(1)).unwrap();
         ask(&mut node, at(2), r#""type":"add","delta":10"#);
@@ -297,9 +332,11 @@ fn an_applied_write_is_never_reported_as_rejected() {
             let batch = node.poll_persist(at(50), &mut Vec::new()).unwrap().unwrap();
             node.handle_disk_full(at(51), batch.number);
         }
+
         let lines = drain_output(&mut node, at(51));
         assert_eq!(node.member().unwrap().store().counter.value(), 1);
-        assert_eq!((count(&lines, "add_ok"), count(&lines, r#""code": 11"#)), (1, 1), "full: {is_full}: {lines:?}");
+        assert_eq!(count(&lines, "add_ok"), 1, "full: {is_full}: {lines:?}");
+        assert_eq!(count(&lines, r#""code": 11"#), 1, "full: {is_full}: {lines:?}");
     }
 }
 
@@ -310,6 +347,7 @@ fn an_incarnation_bump_succeeds_despite_constant_batches() {
     ask(&mut node, at(1), r#""type":"add","delta":1"#);
     let mut number = write(&mut node, &mut disk, at(1));
     shows(&mut node, at(2), "n2", 77, 1);
+
     for ms in 3..1_000 {
         // A batch takes 2 ms, and changes arrive constantly.
         ask(&mut node, at(ms), r#""type":"add","delta":1"#);
@@ -319,6 +357,7 @@ fn an_incarnation_bump_succeeds_despite_constant_batches() {
         }
         drain_output(&mut node, at(ms));
     }
+
     assert!(node.member().unwrap().incarnation() > 77);
 }
 
@@ -326,6 +365,7 @@ fn an_incarnation_bump_succeeds_despite_constant_batches() {
 fn entries_beyond_a_frontier_are_written_once() {
     let mut disk = Disk::default();
     let mut node = begun(Limits { keys: 1, ..limits() }, &mut disk, r#"["n1","n2"]"#);
+
     receive(&mut node, at(1), "n2", 0, &format!(r#"["w",1,1,{WALL_US}]"#));
     // The second key does not fit, so the frontier stays below it. The values after it are accepted.
     receive(&mut node, at(1), "n2", 1, &format!(r#"["w",2,1,{WALL_US}]"#));
@@ -333,6 +373,7 @@ fn entries_beyond_a_frontier_are_written_once() {
         receive(&mut node, at(1), "n2", seq, &seq.to_string());
     }
     assert_eq!(node.member().unwrap().store().set.len(), 498);
+
     let mut batches = 0;
     while let Some(number) = write(&mut node, &mut disk, at(400)) {
         node.handle_persisted(at(400), number);
@@ -345,18 +386,25 @@ fn entries_beyond_a_frontier_are_written_once() {
 fn a_deletion_purged_before_it_is_durable_is_repeated() {
     let ids = r#"["n1","n2"]"#;
     let keys = |node: &Node<Heap>| node.member().unwrap().store().map.len();
+
     for crash_at in (0..700).step_by(20) {
-        let (mut disk, mut peer) = (Disk::default(), peer());
+        let mut disk = Disk::default();
+        let mut peer = peer();
         let mut first = begun(limits(), &mut disk, ids);
         ask(&mut first, at(1), r#""type":"write","key":1,"value":7"#);
         for ms in 1..3_000 {
             sync(&mut first, &mut disk, at(ms));
             talk_once(&mut first, &mut peer, ms);
         }
-        assert!(peer.store().map.len() == 1 && peer.is_settled());
+        assert!(peer.store().map.len() == 1);
+        assert!(peer.is_settled());
+
         peer.update(at(3_000), Change::Delete { key: Value::Int(1) }).unwrap();
         // The disk stalls while both nodes delete the key and purge its tombstone.
-        (3_000..3_000 + crash_at).for_each(|ms| talk_once(&mut first, &mut peer, ms));
+        for ms in 3_000..3_000 + crash_at {
+            talk_once(&mut first, &mut peer, ms);
+        }
+
         let mut node = node(&disk, 900, ids, at(4_000));
         assert_eq!(keys(&node), 1);
         for ms in 4_000..14_000 {
@@ -364,12 +412,10 @@ fn a_deletion_purged_before_it_is_durable_is_repeated() {
             sync(&mut node, &mut disk, at(ms));
             assert_eq!(peer.store().map.len(), 0, "crash after {crash_at} ms: the key should stay deleted at the peer");
         }
+
         let again = self::node(&disk, 901, ids, at(15_000));
-        assert_eq!(
-            (keys(&node), keys(&again)),
-            (0, 0),
-            "crash after {crash_at} ms: no key should be in memory or on disk"
-        );
+        assert_eq!(keys(&node), 0, "crash after {crash_at} ms: no key should be in memory");
+        assert_eq!(keys(&again), 0, "crash after {crash_at} ms: no key should be on disk");
     }
 }
 
@@ -377,18 +423,24 @@ fn a_deletion_purged_before_it_is_durable_is_repeated() {
 fn a_value_deleted_on_a_peer_is_also_deleted_on_disk() {
     let ids = r#"["n1","n2"]"#;
     let keys = |node: &Node<Heap>| node.member().unwrap().store().map.len();
-    let (mut disk, mut peer) = (Disk::default(), peer());
+    let mut disk = Disk::default();
+    let mut peer = peer();
     let mut first = begun(limits(), &mut disk, ids);
     peer.update(at(1), Change::Write { key: Value::Int(1), value: Value::Int(7) }).unwrap();
     for ms in 1..3_000 {
         talk_once(&mut first, &mut peer, ms);
         sync(&mut first, &mut disk, at(ms));
     }
+
     // The disk stalls while both nodes delete the key and purge its tombstone.
     peer.update(at(3_000), Change::Delete { key: Value::Int(1) }).unwrap();
-    (3_000..3_200).for_each(|ms| talk_once(&mut first, &mut peer, ms));
+    for ms in 3_000..3_200 {
+        talk_once(&mut first, &mut peer, ms);
+    }
+
     let mut options = Options::new(Config { incarnation: 900, events: true, ..DURABLE });
-    (options.limits, options.tells_deletions) = (Some(limits()), true);
+    options.limits = Some(limits());
+    options.tells_deletions = true;
     let mut node = recovered(Node::with_options(options).unwrap(), &disk, ids, at(4_000));
     assert_eq!(keys(&node), 1);
     for ms in 4_000..14_000 {
@@ -396,12 +448,16 @@ fn a_value_deleted_on_a_peer_is_also_deleted_on_disk() {
         talk_with_loss(&mut node, &mut peer, ms, |line| line.contains("data"));
         sync(&mut node, &mut disk, at(ms));
     }
-    let mut told = 0;
+
+    let mut deletions = 0;
     while let Some(event) = node.poll_event() {
-        told += usize::from(matches!(event, Event::Changed { change: Applied::Deleted { key: Value::Int(1) }, .. }));
+        if let Event::Changed { change: Applied::Deleted { key: Value::Int(1) }, .. } = event {
+            deletions += 1;
+        }
     }
-    let again = self::node(&disk, 901, ids, at(15_000));
-    assert_eq!((keys(&node), keys(&again), told), (0, 0, 1), "the deletion should reach memory, disk and events");
+    assert_eq!(deletions, 1, "the deletion should be reported once");
+    assert_eq!(keys(&node), 0, "the deletion should reach memory");
+    assert_eq!(keys(&self::node(&disk, 901, ids, at(15_000))), 0, "the deletion should reach the disk");
 }
 
 #[test]
@@ -411,6 +467,7 @@ fn the_first_write_after_a_restart_awaits_only_live_peers() {
     let mut first = begun(limits(), &mut disk, ids);
     ask(&mut first, at(1), r#""type":"write","key":1,"value":7"#);
     sync(&mut first, &mut disk, at(1));
+
     // The round-trip time, and the time from the restart to the acknowledgement. n3 never answers.
     for (trip_ms, expected) in [(1, 251), (100, 400), (400, 1_000)] {
         let mut disk = disk.clone();
@@ -418,15 +475,17 @@ fn the_first_write_after_a_restart_awaits_only_live_peers() {
         sync(&mut node, &mut disk, at(2_000));
         drain_output(&mut node, at(2_000));
         assert!(ask(&mut node, at(2_000), r#""type":"write","key":1,"value":8"#).is_empty());
+
         shows(&mut node, at(2_000 + trip_ms), "n2", 5, 1);
-        let acknowledged = (0..2_000).find(|ms| {
-            let now = at(2_000 + ms);
-            if *ms < trip_ms {
-                return false;
+        let mut acknowledged = None;
+        for ms in trip_ms..2_000 {
+            sync(&mut node, &mut disk, at(2_000 + ms));
+            let lines = drain_output(&mut node, at(2_000 + ms));
+            if count(&lines, "write_ok") == 1 {
+                acknowledged = Some(ms);
+                break;
             }
-            sync(&mut node, &mut disk, now);
-            count(&drain_output(&mut node, now), "write_ok") == 1
-        });
+        }
         assert_eq!(acknowledged, Some(expected), "{trip_ms} ms");
     }
 }
