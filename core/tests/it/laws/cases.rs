@@ -5,10 +5,12 @@ use super::*;
 #[test]
 fn a_value_under_several_dots_is_stored_once_and_all_count() {
     let content =
-        |node, seq| Dotted { node, life: 0, seq, change: Change { tag: Tag::BARE, fields: vec![Field::Number(5)] } };
+        |node, seq| Dotted { node, epoch: 0, seq, change: Change { tag: Tag::BARE, fields: vec![Field::Number(5)] } };
     let history = [content(0, 1), content(1, 1), content(0, 2)];
+
     let mut replica = observer::<Tiny>();
     let outcomes = history.each_ref().map(|dotted| deliver(&mut replica, dotted));
+
     assert_eq!(outcomes, [Outcome::News, Outcome::Covered, Outcome::Covered]);
     assert_eq!(replica.store.set.values().collect::<Vec<_>>(), [Value::Int(5)]);
     assert_eq!(frontiers(&replica), [("b".into(), 2), ("n10".into(), 1)]);
@@ -18,16 +20,18 @@ fn a_value_under_several_dots_is_stored_once_and_all_count() {
 fn superseded_entries_count_as_applied_even_if_never_received() {
     let cell = |seq, number| Dotted {
         node: 2,
-        life: 7,
+        epoch: 7,
         seq,
         change: Change { tag: Sign::P.tag(), fields: vec![Field::Number(number)] },
     };
     let mut late = observer::<Tiny>();
+
     assert_eq!(deliver(&mut late, &cell(3, 30)), Outcome::News);
     assert_eq!(frontiers(&late), []);
     assert_eq!(deliver(&mut late, &cell(1, 10)), Outcome::Covered);
     assert_eq!(deliver(&mut late, &cell(2, 20)), Outcome::Covered);
     assert_eq!(frontiers(&late), [("n2@7".into(), 3)]);
+
     let mut never = observer::<Tiny>();
     transfer(&late, &mut never, Since::TheDigest);
     assert_eq!(whole(&late, Counter::content), whole(&never, Counter::content));
@@ -35,19 +39,20 @@ fn superseded_entries_count_as_applied_even_if_never_received() {
 
 #[test]
 fn writes_are_ordered_by_timestamp_then_node_then_epoch() {
-    let write = |node: usize, life, seq, stamp| Dotted {
+    let write = |node: usize, epoch, seq, stamp| Dotted {
         node,
-        life,
+        epoch,
         seq,
         change: Change {
             tag: WRITE,
             fields: vec![
                 Field::Text("k".into()),
-                Field::Text(format!("{}@{life}#{seq}", NODES[node])),
+                Field::Text(format!("{}@{epoch}#{seq}", NODES[node])),
                 Field::Number(stamp),
             ],
         },
     };
+
     // In ascending order: by timestamp, then by the bytes of the id (`n10` before `n2`), then numerically by epoch.
     let ascending = [
         write(4, 12, 1, 8),
@@ -57,6 +62,7 @@ fn writes_are_ordered_by_timestamp_then_node_then_epoch() {
         write(1, 12, 1, 9),
         write(2, 0, 1, 9),
     ];
+
     for count in 2..=ascending.len() {
         let writes = &ascending[..count];
         let expected = LwwMap::model(&writes[count - 1..]);
@@ -65,12 +71,12 @@ fn writes_are_ordered_by_timestamp_then_node_then_epoch() {
             for at in order {
                 deliver(&mut replica, &writes[*at]);
             }
+
             assert_eq!(LwwMap::content(&replica), expected, "{order:?}");
-            let all = writes.iter().all(|Dotted { node, life, .. }| {
-                let row = row(&mut replica, *node, *life);
-                replica.causality.rows.get(row).frontier == 1
-            });
-            assert!(all, "{order:?}");
+            for Dotted { node, epoch, .. } in writes {
+                let row = row(&mut replica, *node, *epoch);
+                assert_eq!(replica.causality.rows.get(row).frontier, 1, "{order:?}");
+            }
         });
     }
 }
@@ -80,10 +86,11 @@ fn foreign_cells_are_separate_from_the_row_that_carried_them() {
     let mut replica = observer::<Tiny>();
     let cell = |seq, sign: Sign, of: &str, number| Dotted {
         node: 0,
-        life: 7,
+        epoch: 7,
         seq,
         change: Change { tag: sign.tag(), fields: vec![Field::Text(of.into()), Field::Number(number)] },
     };
+
     for dotted in [
         cell(1, Sign::P, "n10", 10),
         cell(2, Sign::N, "n10", 3),
@@ -92,10 +99,12 @@ fn foreign_cells_are_separate_from_the_row_that_carried_them() {
     ] {
         deliver(&mut replica, &dotted);
     }
+
     let expected = ["n10@0 N 3", "n10@0 P 10", "n2@12 P 5"];
     assert_eq!(Counter::content(&replica), expected);
     assert_eq!(replica.store.counter.value(), 12);
     assert_eq!(frontiers(&replica), [("b@7".into(), 4)]);
+
     let mut other = observer::<Tiny>();
     transfer(&replica, &mut other, Since::TheBeginning);
     assert_eq!(Counter::content(&other), expected);
@@ -119,6 +128,7 @@ fn slightly_different_states_have_different_fingerprints() {
             changes.push(Change { tag, fields: vec![number] });
         }
     }
+
     let all: BTreeSet<u64> = changes
         .iter()
         .map(|change| observer_of::<Tiny>(&[dotted(1, &(0, 7, change.clone()))]).store.fingerprint())
@@ -132,6 +142,7 @@ fn every_full_table_rejects_a_dot_that_fits_elsewhere() {
     let texts = (0..).map(|at| Field::Text(format!("seven{at:02}")));
     let content = |value| Change { tag: Tag::BARE, fields: vec![value] };
     let write = |key| Change { tag: WRITE, fields: vec![key, Field::Number(0), Field::Number(1)] };
+
     full::<BroadcastSet>(&mut numbers(0).map(content), 4, Bound::Values(4));
     full::<BroadcastSet>(&mut numbers(1_000).map(content), 4, Bound::Values(4));
     full::<BroadcastSet>(&mut texts.clone().map(content), 2, Bound::SetText(16));
@@ -148,21 +159,28 @@ fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bou
     let mut local = observer::<Cramped>();
     let mut remote = observer::<Cramped>();
     let mut large = observer::<Tiny>();
-    let dotted = |seq: u64, change: &Change| Dotted { node: 1, life: 7, seq, change: change.clone() };
+    let dotted = |seq: u64, change: &Change| Dotted { node: 1, epoch: 7, seq, change: change.clone() };
+
     for (seq, change) in (1..).zip(first) {
         let dot = change.with_entry(|entry| local.update(entry)).expect("the replica has capacity");
         assert_eq!(dot.map(|dot| dot.seq), Some(seq));
         assert_eq!(deliver(&mut remote, &dotted(seq, change)), Outcome::News);
         assert_eq!(deliver(&mut large, &dotted(seq, change)), Outcome::News);
     }
-    let before = (whole(&local, T::content), whole(&remote, T::content));
+
+    let local_before = whole(&local, T::content);
+    let remote_before = whole(&remote, T::content);
     let last = dotted(fitting + 1, last);
     assert_eq!(last.change.with_entry(|entry| local.update(entry)), Err(WriteError::Full(bound)));
     assert_eq!(deliver(&mut remote, &last), Outcome::Refused(refused));
-    assert_eq!(before, (whole(&local, T::content), whole(&remote, T::content)));
-    assert_eq!((local.own_seq(), frontiers(&remote)), (fitting, vec![("n10@7".into(), fitting)]));
+    assert_eq!(whole(&local, T::content), local_before);
+    assert_eq!(whole(&remote, T::content), remote_before);
+    assert_eq!(local.own_seq(), fitting);
+    assert_eq!(frontiers(&remote), vec![("n10@7".into(), fitting)]);
+
     assert_eq!(deliver(&mut large, &last), Outcome::News);
     assert_eq!(frontiers(&large), [("n10@7".into(), fitting + 1)]);
+
     // The dot was not consumed, so the next change that fits gets it.
     let cell = Entry::new(Sign::P.tag(), &[Arg::Int(1)]).expect("a cell has one argument");
     assert_eq!(local.update(&cell).map(|dot| dot.map(|dot| dot.seq)), Ok(Some(fitting + 1)));
@@ -174,6 +192,7 @@ fn only_the_current_epoch_creates_own_dots() {
     let own = replica.own_row().expect("the epoch has started");
     replica.update(&Entry::bare(Arg::Int(1))).expect("the replica has capacity");
     let before = whole(&replica, Together::content);
+
     let forged = Entry::bare(Arg::Int(2));
     assert_eq!(replica.merge(Dot { row: own, seq: 2 }, &forged), Outcome::Impostor);
     assert_eq!(
@@ -183,6 +202,7 @@ fn only_the_current_epoch_creates_own_dots() {
     );
     assert_eq!(replica.merge(Dot { row: own, seq: 1 }, &Entry::bare(Arg::Int(1))), Outcome::Known);
     assert_eq!(replica.skip(own, 1, 9, u64::MAX), Outcome::Impostor);
+
     assert_eq!(before, whole(&replica, Together::content));
 }
 
@@ -196,8 +216,10 @@ fn a_superseded_own_change_is_told_apart_from_a_forgery() {
     {
         replica.update(&entry).expect("the replica has capacity").expect("the entry is new");
     }
+
     let cell = |number| Entry::one(Sign::P.tag(), Arg::Int(number));
     let other = Entry::three(WRITE, [Arg::Text("z"), Arg::Int(1), Arg::Int(10)]);
+
     for (seq, entry, outcome) in [
         (1, write(1, 10), Outcome::Known),
         (2, write(2, 20), Outcome::Known),
@@ -219,34 +241,44 @@ fn own_counter_cells_change_only_locally_under_any_name() {
     replica.update(&cell(&[Arg::Int(7)])).expect("the replica has capacity");
     let second = replica.take_epoch(9).expect("the replica has capacity");
     replica.update(&cell(&[Arg::Int(1)])).expect("the replica has capacity");
-    assert_eq!((replica.own_row(), replica.own_seq()), (Some(second), 1));
+    assert_eq!(replica.own_row(), Some(second));
+    assert_eq!(replica.own_seq(), 1);
+
     let other = row(&mut replica, 1, 3);
     let number = |replica: &Replica<Tiny>| [first, second].map(|row| replica.store.counter.cell(row, Sign::P));
+
     for (seq, name) in [(1, "b@5"), (2, "b@9")] {
         let before = whole(&replica, Together::content);
         for args in [[Arg::Text(name), Arg::Int(8)], [Arg::Text(name), Arg::Big(u64::MAX)]] {
             assert_eq!(replica.merge(Dot { row: other, seq }, &cell(&args)), Outcome::Impostor);
         }
-        let (node, incarnation) = (&name[..1], name[2..].parse().expect("the name ends with an epoch"));
+
+        let node = &name[..1];
+        let incarnation = name[2..].parse().expect("the name ends with an epoch");
         let structured = cell(&[Arg::Row { node, incarnation }, Arg::Int(8)]);
         assert_eq!(replica.merge(Dot { row: other, seq }, &structured), Outcome::Impostor);
         assert_eq!(replica.update(&structured), Err(WriteError::Impostor));
         assert_eq!(before, whole(&replica, Together::content));
+
         // One of the node's own changes is not a false claim.
         let known = cell(&[Arg::Text(name), Arg::Int(1)]);
         assert_eq!(replica.merge(Dot { row: other, seq }, &known), Outcome::Covered);
     }
     assert_eq!(number(&replica), [7, 1]);
+
     for row in [first, second] {
         assert_eq!(replica.merge(Dot { row, seq: 2 }, &cell(&[Arg::Int(9)])), Outcome::Impostor);
         assert_eq!(replica.skip(row, 1, 2, u64::MAX), Outcome::Impostor);
         assert_eq!(replica.skip(row, 0, 1, u64::MAX), Outcome::Known);
     }
+
+    // Without its immunity, the row of the earlier epoch is like any other.
     replica.causality.rows.revoke_immunity(first);
     assert_eq!(replica.merge(Dot { row: first, seq: 2 }, &cell(&[Arg::Int(9)])), Outcome::News);
     assert_eq!(replica.merge(Dot { row: other, seq: 3 }, &cell(&[Arg::Text("b@5"), Arg::Int(10)])), Outcome::News);
     assert_eq!(replica.merge(Dot { row: second, seq: 2 }, &cell(&[Arg::Int(9)])), Outcome::Impostor);
-    assert_eq!((number(&replica), replica.store.counter.value()), ([10, 1], 11));
+    assert_eq!(number(&replica), [10, 1]);
+    assert_eq!(replica.store.counter.value(), 11);
 }
 
 #[test]
@@ -257,30 +289,37 @@ fn a_counter_saturates_at_64_bits_and_recovers() {
     let cell = |sign: Sign, number| Entry::new(sign.tag(), &[Arg::unsigned(number)]).expect("one argument fits");
     let after = |replica: &Replica<Tiny>, delta| replica.store.counter.after(own, delta);
     let max = i64::MAX.cast_unsigned();
+
     for (sign, against, one) in [(Sign::P, Sign::N, 1), (Sign::N, Sign::P, -1)] {
         let mut replica = replica_of::<Tiny>("b", 5);
         row(&mut replica, 1, 7);
         let limit = if sign == Sign::P { max } else { max + 1 };
         assert_eq!(after(&replica, 0), Some((Sign::P, 0)));
         replica.update(&cell(sign, limit - 1)).expect("the replica has capacity");
-        assert_eq!((after(&replica, one), after(&replica, 2 * one)), (Some((sign, limit)), None));
+        assert_eq!(after(&replica, one), Some((sign, limit)));
+        assert_eq!(after(&replica, 2 * one), None);
+
         replica.update(&cell(sign, limit)).expect("the replica has capacity");
-        assert_eq!((after(&replica, one), after(&replica, -one)), (None, Some((against, 1))));
+        assert_eq!(after(&replica, one), None);
+        assert_eq!(after(&replica, -one), Some((against, 1)));
+
         // A peer that did not know that number has added more.
         assert_eq!(replica.merge(Dot { row: other, seq: 1 }, &cell(sign, 10)), Outcome::News);
         assert_eq!(after(&replica, one), None);
-        assert_eq!(
-            (after(&replica, 0), after(&replica, -one)),
-            (Some((Sign::P, replica.store.counter.cell(own, Sign::P))), Some((against, 1)))
-        );
+        assert_eq!(after(&replica, 0), Some((Sign::P, replica.store.counter.cell(own, Sign::P))));
+        assert_eq!(after(&replica, -one), Some((against, 1)));
         assert_eq!(replica.store.counter.cells(), 2);
     }
+
     // A cell saturates before the counter's value does.
     replica.update(&cell(Sign::P, u64::MAX - 1)).expect("the replica has capacity");
     replica.update(&cell(Sign::N, u64::MAX - 1)).expect("the replica has capacity");
-    assert_eq!((after(&replica, 1), after(&replica, 2)), (Some((Sign::P, u64::MAX)), None));
-    assert_eq!((after(&replica, -1), after(&replica, -2)), (Some((Sign::N, u64::MAX)), None));
-    assert_eq!((replica.store.counter.value(), replica.store.counter.cells()), (0, 2));
+    assert_eq!(after(&replica, 1), Some((Sign::P, u64::MAX)));
+    assert_eq!(after(&replica, 2), None);
+    assert_eq!(after(&replica, -1), Some((Sign::N, u64::MAX)));
+    assert_eq!(after(&replica, -2), None);
+    assert_eq!(replica.store.counter.value(), 0);
+    assert_eq!(replica.store.counter.cells(), 2);
     replica.update(&cell(Sign::P, u64::MAX)).expect("the replica has capacity");
     assert_eq!(replica.store.counter.cells(), 2);
 }
@@ -289,9 +328,11 @@ fn a_counter_saturates_at_64_bits_and_recovers() {
 fn strings_are_limited_by_wire_size_and_unknown_tags_ignored() {
     let mut replica = replica_of::<Tiny>("b", 5);
     let own = replica.own_row().expect("the epoch has started");
-    let (fits, long) = ("\"".repeat(12), "\"".repeat(13));
+    let fits = "\"".repeat(12);
+    let long = "\"".repeat(13);
     assert!(replica.store.set.is_empty());
     let before = whole(&replica, Together::content);
+
     for entry in [
         Entry::bare(Arg::Text(&long)),
         Entry::new(WRITE, &[Arg::Text(&long), Arg::Int(1), Arg::Int(1)]).expect("three arguments fit"),
@@ -301,7 +342,10 @@ fn strings_are_limited_by_wire_size_and_unknown_tags_ignored() {
     ] {
         assert_eq!(replica.change(&rumormill_core::Change::Entry(entry)), Err(WriteError::InvalidEntry), "{entry:?}");
     }
-    assert_eq!((before, replica.own_seq()), (whole(&replica, Together::content), 0));
+
+    assert_eq!(before, whole(&replica, Together::content));
+    assert_eq!(replica.own_seq(), 0);
+
     for (seq, entry) in [
         (1, Entry::bare(Arg::Text(&fits))),
         (2, Entry::new(WRITE, &[Arg::Text(&fits), Arg::Text(&fits), Arg::Int(1)]).expect("three arguments fit")),
@@ -320,7 +364,9 @@ fn the_set_hash_is_independent_of_order() {
         }
         replica.store.set.hash()
     };
-    let (one, two) = (Value::Int(1), Value::Text("1"));
+
+    let one = Value::Int(1);
+    let two = Value::Text("1");
     assert_eq!(set(&[one, two]), set(&[two, one]));
     let hashes = [set(&[]), set(&[one]), set(&[two]), set(&[one, two]), set(&[Value::Int(-1)])];
     assert_eq!(hashes.iter().collect::<BTreeSet<_>>().len(), hashes.len());
@@ -331,6 +377,7 @@ fn looking_up_a_row_by_name_creates_none() {
     let mut replica = replica_of::<Tiny>("b", 5);
     let zero = row(&mut replica, 1, 0);
     let seven = row(&mut replica, 1, 7);
+
     let find = |name| replica.causality.find_row(name);
     assert_eq!([find("n10"), find("n10@7"), find("b@5")], [Some(zero), Some(seven), replica.own_row()]);
     assert_eq!(["b", "n10@8", "n2", "x", "n10@07", "@7"].map(find), [None; 6]);
@@ -342,11 +389,12 @@ fn every_pooled_row_has_both_counter_cells_in_its_vectors() {
     fn check<S: Product>() {
         let mut replica = replica_of::<S>("b", 5);
         let mut rows = vec![];
-        for (node, life) in (0..5).flat_map(|node| (0..9).map(move |life| (node, life))) {
-            let row = replica.causality.rows.find_or_add(NodeIndex(node), life, NODES[node as usize]);
+        for (node, epoch) in (0..5).flat_map(|node| (0..9).map(move |epoch| (node, epoch))) {
+            let row = replica.causality.rows.find_or_add(NodeIndex(node), epoch, NODES[node as usize]);
             rows.extend(row);
         }
-        assert_eq!(replica.causality.rows.len(), 32);
+
+        assert_eq!(replica.causality.rows.len(), Tiny::LIMITS.rows);
         let own = replica.own_row().expect("the epoch has started");
         for row in rows.iter().copied().filter(|row| *row != own) {
             for (seq, sign) in [(1, Sign::P), (2, Sign::N)] {
@@ -356,17 +404,13 @@ fn every_pooled_row_has_both_counter_cells_in_its_vectors() {
                 assert_eq!(replica.store.counter.cell(row, sign), number);
             }
         }
+
         let first = rows[0];
         let mut shown = vec![];
-        replica.store.vectors(Lane::Tick, |name, number| {
-            shown.push((name, number(first), number(RowId(31)), number(own)));
-        });
-        let expected = |number| (Some(10 * u64::from(first.0) + number), Some(310 + number), None);
-        assert_eq!(
-            shown.iter().map(|shown| (shown.1, shown.2, shown.3)).collect::<Vec<_>>(),
-            [expected(1), expected(2)]
-        );
-        assert_eq!([shown[0].0, shown[1].0], ["p_counters", "n_counters"]);
+        replica.store.vectors(Lane::Tick, |name, number| shown.push((name, [first, RowId(31), own].map(number))));
+        let expected = |seq| [Some(10 * u64::from(first.0) + seq), Some(10 * 31 + seq), None];
+        assert_eq!(shown, [("p_counters", expected(1)), ("n_counters", expected(2))]);
+
         // A row with one of the two cells reports both.
         let cell = Entry::new(Sign::N.tag(), &[Arg::Int(3)]).expect("one argument fits");
         replica.update(&cell).expect("the replica has capacity");
@@ -375,6 +419,7 @@ fn every_pooled_row_has_both_counter_cells_in_its_vectors() {
         assert_eq!(numbers, [Some(0), Some(3)]);
         replica.store.vectors(Lane::Push, |name, _| panic!("{name}"));
     }
+
     check::<Tiny>();
     check::<rumormill_core::storage::Heap>();
 }
@@ -419,10 +464,13 @@ fn a_new_epoch_must_exceed_all_known_ones() {
     replica.update(&Entry::bare(Arg::Int(1))).expect("the replica has capacity");
     row(&mut replica, 0, 8);
     let before = whole(&replica, Together::content);
-    for life in [0, 4, 5, 7, 8] {
-        assert_eq!(replica.take_epoch(life), Err(RowRefused::Taken));
+
+    for epoch in [0, 4, 5, 7, 8] {
+        assert_eq!(replica.take_epoch(epoch), Err(RowRefused::Taken));
     }
-    assert_eq!((replica.own_seq(), &before), (1, &whole(&replica, Together::content)));
+    assert_eq!(replica.own_seq(), 1);
+    assert_eq!(before, whole(&replica, Together::content));
+
     let row = replica.take_epoch(9).expect("the replica has capacity");
     assert_eq!(replica.causality.name(row), ("b", 9));
     let dot = replica.update(&Entry::bare(Arg::Int(2))).expect("the replica has capacity");
@@ -433,11 +481,14 @@ fn a_new_epoch_must_exceed_all_known_ones() {
 #[test]
 fn a_node_starts_epochs_until_the_pool_is_exhausted() {
     let mut replica = replica_of::<Tiny>("b", 0);
-    let nodes = NODES.len();
-    let fits = 32 - (nodes - 1) * (16 / nodes);
-    for life in 1..fits as u64 {
-        assert!(replica.take_epoch(life).is_ok(), "{life}");
+    // Half of the pool is reserved, in equal shares for the members. A node may use all but the others' shares.
+    let pool = Tiny::LIMITS.rows;
+    let reserved_per_member = pool / 2 / NODES.len();
+    let fits = pool - (NODES.len() - 1) * reserved_per_member;
+    for epoch in 1..fits as u64 {
+        assert!(replica.take_epoch(epoch).is_ok(), "{epoch}");
     }
+
     let own = replica.own_row();
     assert_eq!(replica.take_epoch(1_000), Err(RowRefused::Full));
     assert_eq!(replica.own_row(), own);
@@ -450,6 +501,7 @@ fn a_row_is_created_only_by_an_applied_entry() {
     let node = NodeIndex(1);
     let cell = |args: &[Arg<'static>]| Entry::new(Sign::P.tag(), args).expect("at most two arguments are passed");
     let write = Entry::new(WRITE, &[Arg::Int(1), Arg::Int(2), Arg::Big(u64::MAX)]).expect("three arguments fit");
+
     for (entry, outcome) in [
         (cell(&[Arg::Text("x@1"), Arg::Int(1)]), Outcome::Refused(Refused::Row(RowRefused::Stranger))),
         (cell(&[Arg::Text("b@5"), Arg::Int(1)]), Outcome::Impostor),
@@ -459,25 +511,34 @@ fn a_row_is_created_only_by_an_applied_entry() {
     ] {
         let row = replica.open(node, 7).expect("the replica has capacity");
         assert_eq!(replica.merge(Dot { row, seq: 1 }, &entry), outcome);
-        assert_eq!((replica.close(row), rows(&replica)), (None, 1), "{entry:?}");
+        assert_eq!(replica.close(row), None, "{entry:?}");
+        assert_eq!(rows(&replica), 1, "{entry:?}");
     }
+
     // The number 0 is already known, and its dot counts. The row that it names is not created.
     let row = replica.open(node, 7).expect("the replica has capacity");
     assert_eq!(replica.merge(Dot { row, seq: 1 }, &cell(&[Arg::Text("n10@8"), Arg::Int(0)])), Outcome::Covered);
-    assert_eq!((replica.close(row), rows(&replica)), (Some(row), 2));
+    assert_eq!(replica.close(row), Some(row));
+    assert_eq!(rows(&replica), 2);
+
     // An entry too far ahead is kept in its row.
     let row = replica.open(node, 9).expect("the replica has capacity");
     assert_eq!(replica.merge(Dot { row, seq: 999 }, &Entry::bare(Arg::Int(3))), Outcome::TooFarAhead { news: true });
-    assert_eq!((replica.close(row), rows(&replica)), (Some(row), 3));
+    assert_eq!(replica.close(row), Some(row));
+    assert_eq!(rows(&replica), 3);
     let row = replica.open(node, 10).expect("the replica has capacity");
     assert_eq!(replica.merge(Dot { row, seq: 999 }, &Entry::bare(Arg::Int(3))), Outcome::TooFarAhead { news: false });
     assert_eq!(replica.skip(row, 500, 600, u64::MAX), Outcome::TooFarAhead { news: false });
-    assert_eq!((replica.close(row), rows(&replica)), (None, 3));
+    assert_eq!(replica.close(row), None);
+    assert_eq!(rows(&replica), 3);
+
     // An entry too far ahead that names another row is also kept, and that row is created.
     let row = replica.open(node, 11).expect("the replica has capacity");
     let named = cell(&[Arg::Text("n10@12"), Arg::Int(4)]);
     assert_eq!(replica.merge(Dot { row, seq: 999 }, &named), Outcome::TooFarAhead { news: true });
-    assert_eq!((replica.close(row), rows(&replica)), (Some(row), 5));
+    assert_eq!(replica.close(row), Some(row));
+    assert_eq!(rows(&replica), 5);
+
     // A full set refuses a value, but not a skip.
     for value in 10..13 {
         replica.update(&Entry::bare(Arg::Int(value))).expect("the replica has capacity");
@@ -485,10 +546,13 @@ fn a_row_is_created_only_by_an_applied_entry() {
     let row = replica.open(node, 13).expect("the replica has capacity");
     let refused = replica.merge(Dot { row, seq: 1 }, &Entry::bare(Arg::Int(99)));
     assert_eq!(refused, Outcome::Refused(Refused::Full(Bound::Values(4))));
-    assert_eq!((replica.close(row), rows(&replica)), (None, 5));
+    assert_eq!(replica.close(row), None);
+    assert_eq!(rows(&replica), 5);
+
     let row = replica.open(node, 13).expect("the replica has capacity");
     assert_eq!(replica.skip(row, 4, 5, u64::MAX), Outcome::Covered);
-    assert_eq!((replica.close(row), rows(&replica)), (Some(row), 6));
+    assert_eq!(replica.close(row), Some(row));
+    assert_eq!(rows(&replica), 6);
 }
 
 #[test]
@@ -496,17 +560,20 @@ fn a_skip_counts_up_to_its_bound() {
     let mut replica = replica_of::<Tiny>("b", 5);
     let id = row(&mut replica, 1, 7);
     let frontier = |replica: &Replica<Tiny>| replica.causality.rows.get(id).frontier;
+
     assert_eq!(replica.skip(id, 0, 1 << 62, 3), Outcome::SkipTooFar { marked: true });
     assert_eq!(frontier(&replica), 3);
     assert_eq!(replica.skip(id, 0, 1 << 62, 3), Outcome::SkipTooFar { marked: false });
+
     assert_eq!(replica.skip(id, 5, 1 << 62, 8), Outcome::SkipTooFar { marked: true });
     assert_eq!(replica.causality.rows.get(id).beyond().collect::<Vec<_>>(), [6, 7, 8]);
     assert_eq!(replica.skip(id, 5, 9, 4), Outcome::SkipTooFar { marked: false });
     assert_eq!(replica.skip(id, 5, 8, 8), Outcome::Known);
     assert_eq!(replica.skip(id, 0, 3, 0), Outcome::Known, "a known range should be Known even beyond the bound");
+
     assert_eq!(replica.skip(id, 1_000, 1_001, 2_000), Outcome::TooFarAhead { news: false });
     assert_eq!(replica.skip(id, 60, 2_000, 2_000), Outcome::Covered);
-    assert_eq!(replica.causality.rows.get(id).highest(), 3 + 65);
+    assert_eq!(replica.causality.rows.get(id).highest(), 3 + 1 + WINDOW);
     assert_eq!(replica.skip(id, 3, 5, 5), Outcome::Covered);
     assert_eq!(frontier(&replica), 8);
 }

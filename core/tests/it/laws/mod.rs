@@ -8,12 +8,12 @@ mod cases;
 mod epochs;
 mod subjects;
 
-use rumormill_core::data_type::Product;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;
 use rumormill_core::causality::{Arg, Dot, Entry, RowId, RowRefused, Sum, Tag, WINDOW};
+use rumormill_core::data_type::Product;
 use rumormill_core::id::NodeIndex;
 use rumormill_core::replicated::{Bound, Lane, Outcome, Refused, Replica, Replicated as _, Sign, Store, WriteError};
 use rumormill_core::storage::{Storage as _, Tiny};
@@ -64,7 +64,8 @@ macro_rules! laws {
                 ) {
                     for (at, one) in entries.iter().enumerate() {
                         for other in &entries[..at] {
-                            let (one, other) = ([dotted(1, one)], [dotted(1, other)]);
+                            let one = [dotted(1, one)];
+let other = [dotted(1, other)];
                             super::fingerprints_are_equal_exactly_when_states_are::<$subject, $storage>(&one, &other)?;
                         }
                     }
@@ -103,7 +104,7 @@ const NODES: [&str; 5] = ["b", "n10", "n2", "observer", "é"];
 /// The nodes whose changes are merged. The observer makes no changes.
 const AUTHORS: [usize; 4] = [0, 1, 2, 4];
 const OBSERVER: &str = "observer";
-const LIVES: [u64; 3] = [0, 7, 12];
+const EPOCHS: [u64; 3] = [0, 7, 12];
 const WRITE: Tag = Tag(b'w');
 const DELETE: Tag = Tag(b'd');
 
@@ -157,7 +158,7 @@ struct Change {
 #[derive(Clone, Debug)]
 struct Dotted {
     node: usize,
-    life: u64,
+    epoch: u64,
     seq: u64,
     change: Change,
 }
@@ -188,13 +189,15 @@ fn merge_is_commutative_and_idempotent<T: Subject, S: Product>(
         let outcome = deliver(&mut replica, dotted);
         prop_assert!(matches!(outcome, Outcome::News | Outcome::Covered | Outcome::Known), "{outcome:?}");
     }
+
     let straight = observer_of::<S>(history);
     prop_assert_eq!(T::content(&replica), T::model(history));
     prop_assert_eq!(whole(&replica, T::content), whole(&straight, T::content));
-    for Dotted { node, life, seq, .. } in history {
-        let row = row(&mut replica, *node, *life);
+    for Dotted { node, epoch, seq, .. } in history {
+        let row = row(&mut replica, *node, *epoch);
         prop_assert!(replica.causality.rows.get(row).contains(*seq));
     }
+
     for dotted in order {
         prop_assert_eq!(deliver(&mut replica, dotted), Outcome::Known);
     }
@@ -223,10 +226,12 @@ fn merge_is_associative<T: Subject, S: Product>(parts: &[Vec<Dotted>; 3]) -> Res
         }
         replica
     };
+
     let [ra, rb, rc] = [a, b, c].map(|part| observer_of::<S>(part));
     let all = whole(&join(a, &[&rb, &rc], Since::TheBeginning), T::content);
     let bc = join(b, &[&rc], Since::TheBeginning);
     let ca = join(c, &[&ra], Since::TheDigest);
+
     prop_assert_eq!(&all, &whole(&join(a, &[&bc], Since::TheBeginning), T::content));
     prop_assert_eq!(&all, &whole(&join(b, &[&ca], Since::TheBeginning), T::content));
     prop_assert_eq!(&all, &whole(&join(c, &[&rb, &ra], Since::TheBeginning), T::content));
@@ -241,16 +246,13 @@ fn fingerprints_are_equal_exactly_when_states_are<T: Subject, S: Product>(
     one: &[Dotted],
     other: &[Dotted],
 ) -> Result<(), TestCaseError> {
-    let (one, other) = (observer_of::<S>(one), observer_of::<S>(other));
+    let one = observer_of::<S>(one);
+    let other = observer_of::<S>(other);
     let same = T::content(&one) == T::content(&other);
     prop_assert_eq!(T::fingerprint(&one.store) == T::fingerprint(&other.store), same);
     prop_assert_eq!(one.store.fingerprint() == other.store.fingerprint(), same);
     prop_assert_eq!(one.sum().state == other.sum().state, same);
-    let vector = |of: &Replica<S>| -> Vec<(String, u64)> {
-        let frontiers = vector(of).into_iter().map(|row| (row.0, row.1));
-        frontiers.filter(|row| row.1 > 0).collect()
-    };
-    prop_assert_eq!(one.sum().vector == other.sum().vector, vector(&one) == vector(&other));
+    prop_assert_eq!(one.sum().vector == other.sum().vector, frontiers(&one) == frontiers(&other));
     Ok(())
 }
 
@@ -259,7 +261,7 @@ fn a_full_store_changes_nothing<T: Subject>(history: &[Dotted], local: &[Change]
     let mut replica = observer::<Cramped>();
     let mut local = local.iter();
     for dotted in history {
-        row(&mut replica, dotted.node, dotted.life);
+        row(&mut replica, dotted.node, dotted.epoch);
         let before = whole(&replica, T::content);
         let outcome = deliver(&mut replica, dotted);
         if let Outcome::Refused(refused) = outcome {
@@ -267,6 +269,7 @@ fn a_full_store_changes_nothing<T: Subject>(history: &[Dotted], local: &[Change]
             prop_assert_eq!(before, whole(&replica, T::content));
             prop_assert_eq!(deliver(&mut replica, dotted), outcome, "a redelivered entry should be refused again");
         }
+
         let Some(change) = local.next() else { continue };
         let before = whole(&replica, T::content);
         let next = replica.own_seq() + 1;
@@ -291,22 +294,26 @@ fn dots_beyond_the_window_are_not_marked<T: Subject, S: Product>(
     change: &Change,
     beyond: u64,
 ) -> Result<(), TestCaseError> {
-    let dotted = Dotted { node: 1, life: 7, seq: beyond, change: change.clone() };
+    let dotted = Dotted { node: 1, epoch: 7, seq: beyond, change: change.clone() };
     let mut replica = observer::<S>();
     let id = row(&mut replica, 1, 7);
     let before = whole(&replica, T::content);
     let outcome = deliver(&mut replica, &dotted);
+
     if beyond <= 1 + WINDOW {
         prop_assert_eq!(outcome, Outcome::News);
         prop_assert!(replica.causality.rows.get(id).contains(beyond));
         return Ok(());
     }
+
     prop_assert_eq!(outcome, Outcome::TooFarAhead { news: true });
     prop_assert_eq!(deliver(&mut replica, &dotted), Outcome::TooFarAhead { news: false });
     prop_assert!(!replica.causality.rows.get(id).contains(beyond));
     prop_assert_eq!(replica.causality.rows.get(id).highest(), 0);
+
     // Deleting a missing key has no visible effect.
     prop_assert_eq!(before == whole(&replica, T::content), change.tag == DELETE);
+
     replica.skip(id, 0, beyond - 1, u64::MAX);
     prop_assert_eq!(deliver(&mut replica, &dotted), Outcome::Covered);
     prop_assert_eq!(replica.causality.rows.get(id).frontier, beyond);
@@ -333,28 +340,28 @@ impl Field {
     }
 }
 
-fn life() -> impl Strategy<Value = u64> + Clone {
-    prop::sample::select(LIVES.to_vec())
+fn epoch() -> impl Strategy<Value = u64> + Clone {
+    prop::sample::select(EPOCHS.to_vec())
 }
 
-fn row_name(node: usize, life: u64) -> String {
-    match life {
+fn row_name(node: usize, epoch: u64) -> String {
+    match epoch {
         0 => NODES[node].into(),
-        life => format!("{}@{life}", NODES[node]),
+        epoch => format!("{}@{epoch}", NODES[node]),
     }
 }
 
-fn write_line(key: Value<'_>, value: Value<'_>, stamp: u64, node: &str, life: u64) -> String {
-    format!("{key:?} = {value:?} at {stamp} by {node}@{life}")
+fn write_line(key: Value<'_>, value: Value<'_>, stamp: u64, node: &str, epoch: u64) -> String {
+    format!("{key:?} = {value:?} at {stamp} by {node}@{epoch}")
 }
 
 /// A change, and the row that makes it.
 fn authored<T: Subject>() -> impl Strategy<Value = (usize, u64, Change)> {
-    (prop::sample::select(AUTHORS.to_vec()), life(), T::change())
+    (prop::sample::select(AUTHORS.to_vec()), epoch(), T::change())
 }
 
-fn dotted(seq: u64, (node, life, change): &(usize, u64, Change)) -> Dotted {
-    Dotted { node: *node, life: *life, seq, change: change.clone() }
+fn dotted(seq: u64, (node, epoch, change): &(usize, u64, Change)) -> Dotted {
+    Dotted { node: *node, epoch: *epoch, seq, change: change.clone() }
 }
 
 /// The changes of a few rows, each under the next dot of its row.
@@ -362,8 +369,8 @@ fn history<T: Subject>() -> impl Strategy<Value = Vec<Dotted>> {
     prop::collection::vec(authored::<T>(), 0..40).prop_map(|changes| {
         let mut history: Vec<Dotted> = Vec::new();
         for authored in &changes {
-            let (node, life, change) = authored;
-            let of_row = |dotted: &&Dotted| (dotted.node, dotted.life) == (*node, *life);
+            let (node, epoch, change) = authored;
+            let of_row = |dotted: &&Dotted| (dotted.node, dotted.epoch) == (*node, *epoch);
             let seq = 1 + history.iter().filter(of_row).count() as u64;
             if !history.iter().filter(of_row).any(|dotted| T::excludes(&dotted.change, change)) {
                 history.push(dotted(seq, authored));
@@ -419,21 +426,21 @@ fn observer_of<S: Product>(history: &[Dotted]) -> Replica<S> {
     replica
 }
 
-fn replica_of<S: Product>(me: &str, life: u64) -> Replica<S> {
+fn replica_of<S: Product>(me: &str, epoch: u64) -> Replica<S> {
     let limits = if S::ADJUSTABLE { Tiny::LIMITS } else { S::LIMITS };
     let mut replica = Replica::new(&limits, 0);
     replica.causality.members.set(me, NODES.into_iter()).expect("the member list is valid");
-    replica.begin(life).expect("one row fits");
+    replica.begin(epoch).expect("one row fits");
     replica
 }
 
-fn row<S: Product>(replica: &mut Replica<S>, node: usize, life: u64) -> RowId {
+fn row<S: Product>(replica: &mut Replica<S>, node: usize, epoch: u64) -> RowId {
     let rows = &mut replica.causality.rows;
-    rows.find_or_add(NodeIndex(node as u32), life, NODES[node]).expect("every epoch fits")
+    rows.find_or_add(NodeIndex(node as u32), epoch, NODES[node]).expect("every epoch fits")
 }
 
 fn deliver<S: Product>(replica: &mut Replica<S>, dotted: &Dotted) -> Outcome {
-    let row = row(replica, dotted.node, dotted.life);
+    let row = row(replica, dotted.node, dotted.epoch);
     let dot = Dot { row, seq: dotted.seq };
     dotted.change.with_entry(|entry| replica.merge(dot, entry))
 }
@@ -458,20 +465,23 @@ fn transfer<S: Product>(from: &Replica<S>, to: &mut Replica<S>, since: Since) {
             Since::TheBeginning => 0,
             Since::TheDigest => to.causality.rows.get(theirs).frontier,
         };
+
         if row.frontier > known {
-            send_stretch(from, to, (id, theirs), known, row.frontier);
+            send_stretch(from, to, id, theirs, known, row.frontier);
         }
         for seq in row.beyond().filter(|seq| *seq > known) {
-            send_stretch(from, to, (id, theirs), seq - 1, seq);
+            send_stretch(from, to, id, theirs, seq - 1, seq);
         }
     }
 }
 
-fn send_stretch<S: Product>(from: &Replica<S>, to: &mut Replica<S>, row: (RowId, RowId), after: u64, last: u64) {
-    let (mine, theirs) = row;
+/// Sends the dots after `after` up to `last`. `mine` and `theirs` are the row's ids on the two replicas.
+fn send_stretch<S: Product>(from: &Replica<S>, to: &mut Replica<S>, mine: RowId, theirs: RowId, after: u64, last: u64) {
     let mut covered = after;
     let mut cursor = from.store.seek(mine, after);
-    while let Some((seq, entry)) = from.store.next(&mut cursor, &from.causality).filter(|next| next.0 <= last) {
+    while let Some((seq, entry)) = from.store.next(&mut cursor, &from.causality)
+        && seq <= last
+    {
         assert!(seq > covered, "the entries of a row should be in dot order");
         to.skip(theirs, covered, seq - 1, u64::MAX);
         to.merge(Dot { row: theirs, seq }, &entry);
@@ -480,20 +490,28 @@ fn send_stretch<S: Product>(from: &Replica<S>, to: &mut Replica<S>, row: (RowId,
     to.skip(theirs, covered, last, u64::MAX);
 }
 
-/// Rows by name, with the frontier and the dots beyond it.
-fn vector<S: Product>(replica: &Replica<S>) -> Vec<(String, u64, Vec<u64>)> {
+/// The dots that a replica has applied in one row.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Marks {
+    row: String,
+    frontier: u64,
+    beyond: Vec<u64>,
+}
+
+/// The rows that have any dots, sorted by name.
+fn vector<S: Product>(replica: &Replica<S>) -> Vec<Marks> {
     let rows = replica.causality.rows.iter().map(|(id, row)| {
-        let (node, life) = replica.causality.name(id);
-        let name = if life == 0 { node.to_owned() } else { format!("{node}@{life}") };
-        (name, row.frontier, row.beyond().collect())
+        let (node, epoch) = replica.causality.name(id);
+        let name = if epoch == 0 { node.to_owned() } else { format!("{node}@{epoch}") };
+        Marks { row: name, frontier: row.frontier, beyond: row.beyond().collect() }
     });
-    let mut rows: Vec<_> = rows.filter(|row: &(_, _, Vec<u64>)| row.1 > 0 || !row.2.is_empty()).collect();
+    let mut rows: Vec<_> = rows.filter(|marks| marks.frontier > 0 || !marks.beyond.is_empty()).collect();
     rows.sort();
     rows
 }
 
 fn frontiers<S: Product>(replica: &Replica<S>) -> Vec<(String, u64)> {
-    vector(replica).into_iter().map(|row| (row.0, row.1)).filter(|row| row.1 > 0).collect()
+    vector(replica).into_iter().filter(|marks| marks.frontier > 0).map(|marks| (marks.row, marks.frontier)).collect()
 }
 
 /// Everything that two replicas with the same dots have in common.
@@ -502,7 +520,7 @@ struct Whole {
     content: Vec<String>,
     sum: Sum,
     fingerprint: u64,
-    vector: Vec<(String, u64, Vec<u64>)>,
+    vector: Vec<Marks>,
 }
 
 fn whole<S: Product>(replica: &Replica<S>, content: impl FnOnce(&Replica<S>) -> Vec<String>) -> Whole {
@@ -520,7 +538,7 @@ fn sorted(lines: impl Iterator<Item = String>) -> Vec<String> {
     lines
 }
 
-/// Calls `visit` with every order of `0..count` (Heap, 1963).
+/// Calls `visit` with every order of `0..count`.
 fn permutations(count: usize, visit: &mut dyn FnMut(&[usize])) {
     fn permute(order: &mut [usize], fixed: usize, visit: &mut dyn FnMut(&[usize])) {
         if fixed == order.len() {
@@ -532,6 +550,7 @@ fn permutations(count: usize, visit: &mut dyn FnMut(&[usize])) {
             order.swap(fixed, at);
         }
     }
+
     let mut order: Vec<usize> = (0..count).collect();
     permute(&mut order, 0, visit);
 }

@@ -2,8 +2,15 @@
 
 use super::*;
 
-/// A write's timestamp, deletion flag, member and epoch. The largest rank wins.
-type Rank = (u64, bool, usize, u64);
+/// The order of the writes to a key, by these fields in turn. The largest rank wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    stamp: u64,
+    /// A deletion wins over a write with the same timestamp.
+    is_deletion: bool,
+    node: usize,
+    epoch: u64,
+}
 
 /// The set of `broadcast`.
 pub(crate) struct BroadcastSet;
@@ -41,9 +48,9 @@ impl Subject for Counter {
         let number = prop_oneof![6 => 1_u64..9, 1 => Just(u64::MAX), 1 => Just(1 << 63)];
         let own =
             (tag.clone(), number.clone()).prop_map(|(tag, number)| Change { tag, fields: vec![Field::Number(number)] });
-        let foreign = (tag, 0..NODES.len(), life(), number).prop_map(|(tag, node, life, number)| Change {
+        let foreign = (tag, 0..NODES.len(), epoch(), number).prop_map(|(tag, node, epoch, number)| Change {
             tag,
-            fields: vec![Field::Text(row_name(node, life)), Field::Number(number)],
+            fields: vec![Field::Text(row_name(node, epoch)), Field::Number(number)],
         });
         prop_oneof![own, foreign].boxed()
     }
@@ -58,19 +65,20 @@ impl Subject for Counter {
             value += i128::from(p) - i128::from(n);
             cells.extend([("P", p), ("N", n)].map(|(sign, number)| (name, sign, number)));
         }
+
         assert_eq!(counter.value(), value);
-        let shown = cells.into_iter().filter(|cell| cell.2 > 0);
-        sorted(shown.map(|((node, life), sign, number)| format!("{node}@{life} {sign} {number}")))
+        let shown = cells.into_iter().filter(|(_, _, number)| *number > 0);
+        sorted(shown.map(|((node, epoch), sign, number)| format!("{node}@{epoch} {sign} {number}")))
     }
 
     fn model(history: &[Dotted]) -> Vec<String> {
         let mut cells: BTreeMap<String, u64> = BTreeMap::new();
-        for Dotted { node, life, change, .. } in history {
+        for Dotted { node, epoch, change, .. } in history {
             let Some(sign) = Sign::ALL.into_iter().find(|sign| sign.tag() == change.tag) else {
                 continue;
             };
             let (name, number) = match &change.fields[..] {
-                [Field::Number(number)] => (row_name(*node, *life), number),
+                [Field::Number(number)] => (row_name(*node, *epoch), number),
                 [Field::Text(name), Field::Number(number)] => (name.clone(), number),
                 other => panic!("{other:?} is not a counter cell"),
             };
@@ -117,33 +125,34 @@ impl Subject for LwwMap {
             while let Some(here) = at {
                 let (key, value, stamp) = store.map.slot(here.slot).expect("the cursor points to an occupied slot");
                 assert_eq!(store.map.get(key), value.map(|value| (value, stamp)));
-                let (node, life) = causality.name(row);
+                let (node, epoch) = causality.name(row);
                 // A tombstone has no content.
-                content.extend(value.map(|value| write_line(key, value, stamp, node, life)));
+                content.extend(value.map(|value| write_line(key, value, stamp, node, epoch)));
                 at = store.map.next(here);
             }
         }
+
         assert_eq!(content.len(), store.map.len());
         sorted(content.into_iter())
     }
 
     fn model(history: &[Dotted]) -> Vec<String> {
         let mut winners: BTreeMap<&Field, (Rank, Option<&Field>)> = BTreeMap::new();
-        for Dotted { node, life, change, .. } in history {
+        for Dotted { node, epoch, change, .. } in history {
             let (key, value, stamp) = match &change.fields[..] {
                 [key, value, Field::Number(stamp)] if change.tag == WRITE => (key, Some(value), stamp),
                 [key, Field::Number(stamp)] if change.tag == DELETE => (key, None, stamp),
                 _ => continue,
             };
-            // A deletion wins over a write with the same timestamp.
-            let content = ((*stamp, value.is_none(), *node, *life), value);
-            let winner = winners.entry(key).or_insert(content);
-            if content.0 > winner.0 {
-                *winner = content;
+
+            let rank = Rank { stamp: *stamp, is_deletion: value.is_none(), node: *node, epoch: *epoch };
+            if winners.get(key).is_none_or(|(best, _)| rank > *best) {
+                winners.insert(key, (rank, value));
             }
         }
-        sorted(winners.into_iter().filter_map(|(key, ((stamp, _, node, life), value))| {
-            Some(write_line(key.get(), value?.get(), stamp, NODES[node], life))
+
+        sorted(winners.into_iter().filter_map(|(key, (Rank { stamp, node, epoch, .. }, value))| {
+            Some(write_line(key.get(), value?.get(), stamp, NODES[node], epoch))
         }))
     }
 
