@@ -69,7 +69,9 @@ fn a_late_write_counts_until_256_others_have_arrived() {
     sim.heal();
     sim.converge(30_000);
 
-    (1..256).for_each(|key| write(&mut sim, 0, key));
+    for key in 1..256 {
+        write(&mut sim, 0, key);
+    }
     sim.converge(30_000);
     assert!(reported_ms(&mut sim, 1, "arrival")[1] >= 5_000);
 

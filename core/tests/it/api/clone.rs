@@ -4,7 +4,6 @@
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Heap, Small, Tiny};
 use rumormill_core::{Change, Config, Node, Now, Strategy, Value};
-
 use rumormill_sim::{Joined as _, Machine as _};
 
 use crate::support::reseed;
@@ -27,15 +26,19 @@ fn assert_same_output<S: Application>(strategy: Strategy) {
     node.update(Now::monotonic_ms(1), Change::Broadcast(Value::Text("five"))).unwrap();
     lines(&mut node, 2, 3);
     node.update(Now::monotonic_ms(400), Change::Add(3)).unwrap();
+
     let mut clone = node.clone();
     let untouched = node.clone();
     assert!(clone.update(Now::monotonic_ms(500), Change::Broadcast(Value::Int(6))).unwrap().is_some());
-    assert_eq!((clone.store().set.len(), node.store().set.len()), (3, 2));
+    assert_eq!(clone.store().set.len(), 3);
+    assert_eq!(node.store().set.len(), 2);
+
     assert!(node.update(Now::monotonic_ms(500), Change::Broadcast(Value::Int(6))).unwrap().is_some());
     let output = lines(&mut node, 500, 50);
     assert!(!output.is_empty());
     assert_eq!(lines(&mut clone, 500, 50), output);
-    assert_eq!((clone.digest(), clone.stats()), (node.digest(), node.stats()));
+    assert_eq!(clone.digest(), node.digest());
+    assert_eq!(clone.stats(), node.stats());
     assert_ne!(untouched.digest(), node.digest());
 }
 

@@ -18,10 +18,11 @@ fn talk(members: &mut [Member<Heap>], from_ms: u64) {
             members[from].handle_timeout(now);
             let mut line = Vec::new();
             while let Some(to) = members[from].poll_compact(now, 10_000, &mut line).unwrap() {
-                let [to, from] = [members[from].id(to), members[from].id(members[from].me())].map(str::to_owned);
+                let sender = members[from].id(members[from].me()).to_owned();
+                let to = members[from].id(to).to_owned();
                 if let Some(to) = members.iter_mut().find(|member| member.id(member.me()) == to) {
                     // A node that was just added knows no peers.
-                    let _ = to.handle_compact(now, &from, &line);
+                    let _ = to.handle_compact(now, &sender, &line);
                 }
                 line.clear();
             }
@@ -29,15 +30,15 @@ fn talk(members: &mut [Member<Heap>], from_ms: u64) {
     }
 }
 
-/// Returns the joins and departures that a member's events report.
-fn told(member: &mut Member<Heap>) -> Vec<(String, bool)> {
-    let mut told = Vec::new();
+/// Returns the joins and departures that a member's events report, as `+id` and `-id`.
+fn member_events(member: &mut Member<Heap>) -> Vec<String> {
+    let mut events = Vec::new();
     while let Some(event) = member.poll_event() {
         if let Event::Changed { change: Applied::Member { node, is_in }, .. } = event {
-            told.push((node.to_owned(), is_in));
+            events.push(format!("{}{node}", if is_in { '+' } else { '-' }));
         }
     }
-    told
+    events
 }
 
 #[test]
@@ -46,6 +47,7 @@ fn a_stored_event_is_unaffected_by_later_changes() {
     let key = Value::Text("lamp");
     let mut kept: Vec<OwnedEvent> = Vec::new();
     let mut shown = Vec::new();
+
     for change in [
         Change::Broadcast(Value::Text("hello")),
         Change::Broadcast(Value::Int(7)),
@@ -61,6 +63,7 @@ fn a_stored_event_is_unaffected_by_later_changes() {
             kept.push(event.to_owned());
         }
     }
+
     let kept = std::thread::spawn(move || kept.iter().map(|event| format!("{event:?}")).collect::<Vec<_>>());
     assert_eq!(kept.join().unwrap(), shown);
     assert!(shown.iter().any(|event| event.contains(r#"key: Text("lamp"), value: Text("off")"#)), "{shown:?}");
@@ -75,33 +78,36 @@ fn a_ticket_reports_durability_and_rollback() {
         member.update(at(ms), Change::Add(1)).unwrap().unwrap();
         member.ticket()
     };
-    let ask = |node: &Node<Heap>, tickets: &[_]| -> Vec<_> {
+    let durability = |node: &Node<Heap>, tickets: &[_]| -> Vec<_> {
         tickets.iter().map(|ticket| node.member().unwrap().is_durable(*ticket)).collect()
     };
+
     let first = add(&mut node, 1);
     let batch = write(&mut node, &mut disk, at(1)).unwrap();
     let second = add(&mut node, 1);
-    assert_eq!(ask(&node, &[first, second]), [Ok(false); 2]);
+    assert_eq!(durability(&node, &[first, second]), [Ok(false); 2]);
+
     node.handle_persisted(at(2), batch);
-    assert_eq!(ask(&node, &[first, second]), [Ok(true), Ok(false)]);
+    assert_eq!(durability(&node, &[first, second]), [Ok(true), Ok(false)]);
 
     // The disk is full. The next change reuses the number of the one that was rolled back.
     let batch = write(&mut node, &mut disk, at(3)).unwrap();
     disk.0.remove(&batch);
     node.handle_disk_full(at(3), batch);
-    assert_eq!(ask(&node, &[first, second]), [Ok(true), Err(Undone)]);
+    assert_eq!(durability(&node, &[first, second]), [Ok(true), Err(Undone)]);
+
     sync(&mut node, &mut disk, at(2_000));
     let third = add(&mut node, 2_000);
-    assert_eq!(ask(&node, &[first, second, third]), [Ok(true), Err(Undone), Ok(false)]);
+    assert_eq!(durability(&node, &[first, second, third]), [Ok(true), Err(Undone), Ok(false)]);
     sync(&mut node, &mut disk, at(2_001));
-    assert_eq!(ask(&node, &[first, second, third]), [Ok(true), Err(Undone), Ok(true)]);
+    assert_eq!(durability(&node, &[first, second, third]), [Ok(true), Err(Undone), Ok(true)]);
 
     // Even after a second rollback, no change is falsely reported as durable.
     let fourth = add(&mut node, 2_002);
     let batch = write(&mut node, &mut disk, at(2_002)).unwrap();
     disk.0.remove(&batch);
     node.handle_disk_full(at(2_002), batch);
-    assert_eq!(ask(&node, &[second, third, fourth]), [Err(Undone), Ok(true), Err(Undone)]);
+    assert_eq!(durability(&node, &[second, third, fourth]), [Err(Undone), Ok(true), Err(Undone)]);
 
     let mut without_disk = member("ann", &["ann", "bob"]);
     without_disk.update(at(1), Change::Add(1)).unwrap();
@@ -120,6 +126,7 @@ fn adding_a_member_reports_why_it_failed() {
     for id in ["", "cat@7", &"c".repeat(max_bytes + 1)] {
         assert_eq!(heap.add_member(at(0), id), Err(UpdateError::BadId { max_bytes }), "{id}");
     }
+
     heap.add_member(at(0), "cat").unwrap();
     heap.add_member(at(0), "dan").unwrap();
     let full = heap.add_member(at(0), "eve").unwrap_err();
@@ -131,20 +138,23 @@ fn adding_a_member_reports_why_it_failed() {
 fn member_events_occur_only_on_joins_and_departures() {
     let lists: [(&str, &[&str]); 3] = [("ann", &["ann", "bob"]), ("bob", &["ann", "bob"]), ("cat", &["cat"])];
     let mut members = lists.map(|(me, ids)| member(me, ids));
-    let came = |ids: &[&str]| ids.iter().map(|id| (String::from(*id), true)).collect::<Vec<_>>();
-    let went = |ids: &[&str]| ids.iter().map(|id| (String::from(*id), false)).collect::<Vec<_>>();
+
     // The first membership change also lists the existing members.
     members[0].add_member(at(0), "cat").unwrap();
     talk(&mut members, 0);
-    let all = members.each_mut().map(told);
-    assert_eq!(all, [came(&["cat"]), came(&["cat"]), came(&["ann", "bob"])]);
+    let [ann, bob, cat] = members.each_mut().map(member_events);
+    assert_eq!(ann, ["+cat"]);
+    assert_eq!(bob, ["+cat"]);
+    assert_eq!(cat, ["+ann", "+bob"]);
+
     // One node is removed without ever having been a member, and another announces its departure before it leaves.
     members[0].expel(at(2_000), "zoe").unwrap();
     talk(&mut members, 2_000);
     members[1].leave(at(4_000)).unwrap();
     talk(&mut members, 4_000);
-    let all = members.each_mut().map(told);
-    assert_eq!([&all[0], &all[2]], [&went(&["bob"]); 2]);
+    let [ann, _, cat] = members.each_mut().map(member_events);
+    assert_eq!(ann, ["-bob"]);
+    assert_eq!(cat, ["-bob"]);
 }
 
 #[test]
@@ -163,7 +173,9 @@ fn a_request_in_a_datagram_is_rejected() {
         assert_eq!(ann.handle_gossip(at(1), line.as_bytes()), Err(Rejected::NotGossip), "{line}");
         assert_eq!(ann.poll_transmit(at(1), &mut Vec::new()), Ok(None), "{line}");
     }
-    assert!(ann.store().set.is_empty() && ann.store().counter.value() == 0);
+
+    assert!(ann.store().set.is_empty());
+    assert!(ann.store().counter.value() == 0);
     assert_eq!(ann.stats().strangers, 6);
 
     let gossip = r#""type":"gossip","inc":1,"data":[["bob@1",0,7]]"#;
@@ -174,6 +186,7 @@ fn a_request_in_a_datagram_is_rejected() {
     );
     ann.handle_gossip(at(1), line("bob", gossip).as_bytes()).unwrap();
     assert!(ann.store().set.contains(Value::Int(7)));
+
     // A client request is answered through `handle_line`.
     ann.handle_line(at(1), line("c1", r#""type":"add","msg_id":1,"delta":7"#).as_bytes()).unwrap();
     assert_eq!(ann.handle_gossip(at(1), line("bob", gossip).as_bytes()), Err(Rejected::ReplyPending));
@@ -185,6 +198,7 @@ fn recovered_members_produce_no_events() {
     let mut before = begun(limits(), &mut disk, r#"["n1","n2"]"#);
     before.member_mut().unwrap().add_member(at(1), "n3").unwrap();
     sync(&mut before, &mut disk, at(1));
+
     let config = Config { events: true, incarnation: 6, ..DURABLE };
     let mut after = Node::<Heap>::with_limits(reseeded(config), limits()).unwrap();
     let mut recovery = after.recover("n1", ["n1", "n2"]).unwrap();
@@ -194,9 +208,12 @@ fn recovered_members_produce_no_events() {
     recovery.finish(at(10)).unwrap();
     sync(&mut after, &mut disk, at(10));
     drain_output(&mut after, at(10));
+
     let member = after.member_mut().unwrap();
-    assert!(member.members().eq(["n1", "n2", "n3"]) && told(member).is_empty());
+    assert!(member.members().eq(["n1", "n2", "n3"]));
+    assert!(member_events(member).is_empty());
+
     member.expel(at(20), "n3").unwrap();
     sync(&mut after, &mut disk, at(30_000));
-    assert_eq!(told(after.member_mut().unwrap()), [("n3".to_owned(), false)]);
+    assert_eq!(member_events(after.member_mut().unwrap()), ["-n3"]);
 }

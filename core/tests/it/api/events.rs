@@ -11,13 +11,14 @@ use crate::support::{for_seeds, reseed, sample};
 
 type Keys = BTreeMap<i64, i64>;
 
-fn follow(member: &mut Member<Heap>, copy: &mut Keys) {
+/// Applies a member's pending events to a copy of its keys.
+fn apply_events(member: &mut Member<Heap>, copy: &mut Keys) {
     while let Some(event) = member.poll_event() {
         match event {
             Event::Changed { change: Applied::Written { key: Value::Int(key), value: Value::Int(value) }, .. } => {
                 copy.insert(key, value);
             }
-            Event::Changed { change: Applied::Deleted { key: Value::Int(key) }, .. } => drop(copy.remove(&key)),
+            Event::Changed { change: Applied::Deleted { key: Value::Int(key) }, .. } => _ = copy.remove(&key),
             other => assert_eq!(other, Event::Settled),
         }
     }
@@ -47,19 +48,24 @@ fn events_report_every_change_despite_a_lost_message() {
                     Member::join_with_options(options, seat.id, ids, seat.now).unwrap()
                 });
             }
+
             let mut copies = ids.map(|_| Keys::new());
             for step in 0..200_i64 {
-                for number in (step * 100..).take(if step < 60 { 100 } else { 0 }) {
-                    let (key, value) = (Value::Int(number * 7 % 3_001), Value::Int(number));
+                let writes = if step < 60 { 100 } else { 0 };
+                for number in (step * 100..).take(writes) {
+                    let key = Value::Int(number * 7 % 3_001);
+                    let value = Value::Int(number);
                     let change = if number % 9 == 0 { Change::Delete { key } } else { Change::Write { key, value } };
                     cluster.with(step as usize % 2, |member, now| member.update(now, change)).unwrap();
                 }
                 cluster.run_for_ms(100);
+
                 for (at, copy) in copies.iter_mut().enumerate() {
-                    cluster.with(at, |member, _| follow(member, copy));
+                    cluster.with(at, |member, _| apply_events(member, copy));
                     assert!(*copy == stored(cluster.node(at)), "{strategy:?}: n{at} in step {step}");
                 }
             }
+
             assert!(copies[2].len() > 2_000 && copies[0] == copies[2], "{strategy:?}");
         });
     }
@@ -73,9 +79,11 @@ fn skipping_data_events_stops_at_a_membership_change() {
     let write = |member: &mut Member<Heap>, key| {
         member.update(now, Change::Write { key: Value::Int(key), value: Value::Int(0) }).unwrap();
     };
+
     write(&mut member, 1);
     member.execute_removal(now, "n1").unwrap();
     write(&mut member, 2);
+
     let mut changes = Vec::new();
     loop {
         member.skip_data_events();
@@ -85,5 +93,6 @@ fn skipping_data_events_stops_at_a_membership_change() {
             None => break,
         }
     }
+
     assert_eq!(changes, [format!("{:?}", Applied::Member { node: "n1", is_in: false })]);
 }

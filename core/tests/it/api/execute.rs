@@ -26,6 +26,7 @@ fn deletions_see_writes_that_still_wait_for_the_disk() {
     let mut node = begun(large_limits(), &mut disk, r#"["n1"]"#);
     member(&mut node).execute(at(1), Operation::SetAdd { set: "removed", element: "stored" }).unwrap();
     sync(&mut node, &mut disk, at(1));
+
     for operation in [
         Operation::SetAdd { set: "removed", element: "stored" },
         Operation::SetRemove { set: "removed", element: "stored" },
@@ -41,9 +42,12 @@ fn deletions_see_writes_that_still_wait_for_the_disk() {
         member(&mut node).execute(at(2), operation).unwrap();
     }
     sync(&mut node, &mut disk, at(2));
+
     let member = member(&mut node);
-    assert!(!member.set_contains("removed", "stored") && !member.set_contains("removed", "staged"));
-    assert!(!member.set_contains("cleared", "before") && member.set_contains("cleared", "after"));
+    assert!(!member.set_contains("removed", "stored"));
+    assert!(!member.set_contains("removed", "staged"));
+    assert!(!member.set_contains("cleared", "before"));
+    assert!(member.set_contains("cleared", "after"));
     assert_eq!(member.counter("reset"), Some(2));
 }
 
@@ -62,6 +66,7 @@ fn a_receipt_reports_durability_and_rollback() {
     node.handle_disk_full(at(2), batch.number);
     let error = member(&mut node).is_committed(&second).unwrap_err();
     assert!(matches!((error.kind(), error.code()), (Kind::Full(Bound::Disk(_)), 11)), "{error}");
+
     assert_eq!(member(&mut node).read_key(at(3), KEY), Ok(Value::Int(1)));
     let no_op = member(&mut node).execute(at(3), Operation::SetRemove { set: "set", element: "absent" }).unwrap();
     assert_eq!(member(&mut node).is_committed(&no_op), Ok(true));
@@ -75,7 +80,8 @@ fn clients_cannot_write_reserved_keys_with_or_without_a_ttl() {
     for operation in [put(None), put(Some(30)), Operation::Delete { key }] {
         assert_eq!(member.execute(at(1), operation).unwrap_err().kind(), Kind::Reserved);
     }
-    assert_eq!((member.stats().lines, member.stats().errors_sent), (3, 3));
+    assert_eq!(member.stats().lines, 3);
+    assert_eq!(member.stats().errors_sent, 3);
 }
 
 #[test]
@@ -95,5 +101,6 @@ fn a_leaving_node_reports_removal_rather_than_a_full_table() {
     member.execute_removal(at(1), "").unwrap();
     member.leave(at(1)).unwrap();
     let error = member.execute(at(2), Operation::Delete { key: KEY }).unwrap_err();
-    assert_eq!((error.kind(), error.code()), (Kind::Removed, 11));
+    assert_eq!(error.kind(), Kind::Removed);
+    assert_eq!(error.code(), 11);
 }

@@ -6,9 +6,8 @@ use rumormill_core::{
     Change, Config, ConfigError, Instant, JoinError, Member, Node, NodeIndex, Now, Rejected, Sink, SinkFull, Skipped,
     UpdateError, Value,
 };
-use serde_json::{Value as Json, json};
-
 use rumormill_sim::{Joined as _, Machine as _};
+use serde_json::{Value as Json, json};
 
 use crate::support::reseeded;
 
@@ -34,7 +33,7 @@ impl Bench {
         Self { node: Node::new(reseeded(config)).unwrap(), now }
     }
 
-    /// Advances time. The wall clock may go back.
+    /// Advances the monotonic clock by `ms`, and the wall clock by `wall_ms`, which may be negative.
     fn pass(&mut self, ms: u64, wall_ms: i64) {
         self.now.at = self.now.at.plus_ms(ms);
         self.now.wall_us = self.now.wall_us.map(|us| us.saturating_add_signed(wall_ms * 1_000));
@@ -45,17 +44,10 @@ impl Bench {
     fn send(&mut self, src: &str, body: &Json) -> Option<Json> {
         let line = json!({"src": src, "dest": "n1", "body": body}).to_string();
         let _ = self.node.handle_line(self.now, line.as_bytes());
-        let mut reply = None;
-        loop {
-            let mut out = Vec::new();
-            if self.node.poll_transmit(self.now, &mut out).unwrap().is_none() {
-                return reply;
-            }
-            let line: Json = serde_json::from_slice(&out).unwrap();
-            if line["body"].get("in_reply_to").is_some() {
-                reply = Some(line["body"].clone());
-            }
-        }
+
+        let mut lines =
+            self.drain().into_iter().map(|line| serde_json::from_str::<Json>(&line).unwrap()["body"].take());
+        lines.rfind(|body| body.get("in_reply_to").is_some())
     }
 
     #[track_caller]
@@ -65,8 +57,34 @@ impl Bench {
         self.send("c1", &body).expect("the node replies")
     }
 
+    /// Returns whether the change has created a dot.
     fn update(&mut self, change: Change<'_>) -> Result<bool, UpdateError> {
         self.node.update(self.now, change).map(|dot| dot.is_some())
+    }
+
+    /// Returns all pending lines.
+    fn drain(&mut self) -> Vec<String> {
+        let mut lines = Vec::new();
+        let mut line = Vec::new();
+        while self.node.poll_transmit(self.now, &mut line).unwrap().is_some() {
+            lines.push(str::from_utf8(&line).unwrap().trim_end().to_owned());
+            line.clear();
+        }
+        lines
+    }
+
+    /// Delivers a message for `me` from `src`, and returns the response, which must come within a minute.
+    fn send_as(&mut self, me: &str, src: &str, body: &Json) -> String {
+        let line = json!({"src": src, "dest": me, "body": body}).to_string();
+        self.node.handle_line(self.now, line.as_bytes()).unwrap();
+
+        for _ in 0..600 {
+            if let Some(line) = self.drain().pop() {
+                return line;
+            }
+            self.pass(100, 100);
+        }
+        panic!("the node should reply");
     }
 }
 
@@ -89,6 +107,7 @@ fn own_writes_are_accepted_with_any_wall_clock() {
     {
         let mut bench = Bench::start(&["n1"], Config { max_clock_ahead_ms, ..Config::default() });
         let how = format!("at most {max_clock_ahead_ms} ms ahead, {back_ms} ms back");
+
         let mut last = 0.0;
         for round in 0..3 {
             for request in writes() {
@@ -98,10 +117,12 @@ fn own_writes_are_accepted_with_any_wall_clock() {
                 assert!(stamp > last, "{how}: {stamp} after {last}");
                 last = stamp;
             }
+
             assert_eq!(bench.update(write("k", "e")), Ok(true), "{how}");
             let reply = bench.ask(&json!({"type": "kv_read", "key": "k"}));
             assert_eq!(reply["value"], "e", "{how}: the last local write should win: {reply}");
             last = reply["ts"].as_f64().unwrap();
+
             if round == 0 {
                 bench.pass(1, -back_ms);
             }
@@ -116,11 +137,13 @@ fn client_timestamps_stay_within_the_limit() {
     bench.pass(1, -61_000);
     bench.ask(&json!({"type": "write", "key": "k", "value": 2}));
     let before = bench.node.digest();
+
     // The timestamp is less far ahead of the wall clock than this node's own clock is, but still too far.
     let ts = WALL_US as f64 / 1e6 - 0.5;
     let reply = bench.ask(&json!({"type": "kv_merge", "entries": {"l": {"value": 1, "ts": ts}}}));
     assert_eq!(reply["code"], 12, "{reply}");
     assert_eq!(bench.node.digest(), before);
+
     // One second later it is accepted.
     bench.pass(1_000, 1_000);
     let reply = bench.ask(&json!({"type": "kv_merge", "entries": {"l": {"value": 1, "ts": ts}}}));
@@ -133,12 +156,14 @@ fn an_exhausted_clock_rejects_all_writes() {
     bench.now.wall_us = None;
     bench.send("n2", &json!({"type": "gossip", "inc": 1, "data": [["n2@1", 0, ["w", "k", 1, i64::MAX - 1]]]}));
     let before = bench.node.digest();
+
     for request in writes() {
         let reply = bench.ask(&request);
         assert_eq!(reply["code"], 11, "{request}: {reply}");
     }
     assert_eq!(bench.update(write("k", "e")), Err(UpdateError::EndOfTime));
     assert_eq!(bench.node.digest(), before);
+
     // A read-only transaction needs no timestamp.
     assert_eq!(bench.ask(&json!({"type": "txn", "txn": [["r", "k", null]]}))["txn"], json!([["r", "k", 1]]));
 }
@@ -149,10 +174,12 @@ fn a_rejected_write_does_not_advance_the_clock() {
     for at in 0..Tiny::LIMITS.keys {
         assert_eq!(bench.update(write(&at.to_string(), "x")), Ok(true));
     }
+
     let stamp = bench.node.replica().causality.clock.read();
     let full = Err(UpdateError::Full(Bound::Keys(Tiny::LIMITS.keys)));
     let too_long = Err(UpdateError::TooLong { max_bytes: Tiny::LIMITS.text_bytes });
     let long = "x".repeat(Tiny::LIMITS.text_bytes + 1);
+
     for _ in 0..3 {
         assert_eq!(bench.update(write("one more", "x")), full);
         assert_eq!(bench.update(write("0", &long)), too_long);
@@ -162,6 +189,7 @@ fn a_rejected_write_does_not_advance_the_clock() {
             assert_eq!(bench.ask(&json!({"type": "txn", "txn": [["w", key, value]]}))["type"], "error");
         }
     }
+
     assert_eq!(bench.node.replica().causality.clock.read(), stamp);
     assert_eq!(bench.update(write("0", "y")), Ok(true));
     assert_eq!(bench.node.replica().causality.clock.read(), stamp + 1);
@@ -170,12 +198,16 @@ fn a_rejected_write_does_not_advance_the_clock() {
 #[test]
 fn a_node_is_a_member_exactly_from_its_join() {
     let mut bench = Bench::new(Config::default());
-    assert!(bench.node.member_mut().is_none() && !bench.node.is_settled());
+    assert!(bench.node.member_mut().is_none());
+    assert!(!bench.node.is_settled());
+
     let refused = bench.node.join("n1", ["n2"], bench.now).map(drop);
     assert_eq!(refused, Err(JoinError::Absent));
     assert!(bench.node.member_mut().is_none());
+
     let joined = bench.node.join("n1", ["n1"], bench.now).unwrap();
     assert!(joined.update(bench.now, Change::Add(1)).unwrap().is_some());
+
     let again = bench.node.join("n1", ["n1"], bench.now).map(drop);
     assert_eq!(again, Err(JoinError::JoinedAlready));
     assert_eq!(bench.node.member().unwrap().store().counter.value(), 1);
@@ -188,6 +220,7 @@ fn join_errors_have_readable_messages() {
     };
     let ids = |count: usize| (0..count).map(|at| ["a", "b", "c", "d", "e", "f", "g", "h", "i"][at]).collect::<Vec<_>>();
     let good = Config { max_message_bytes: 1_024, ..Config::default() };
+
     for (why, error, words) in [
         (join(good, "a", &ids(9)), JoinError::TooManyNodes { max: 8 }, "at most 8 nodes"),
         (join(good, "a", &["a", "b@5"]), JoinError::BadId { max_bytes: 16 }, "from 1 to 16 bytes"),
@@ -210,16 +243,17 @@ fn a_change_immediately_ends_convergence() {
     let changes: [(&str, Step); 8] = [
         ("update", |bench| assert_eq!(bench.update(Change::Broadcast(Value::Int(9))), Ok(true))),
         ("a write by update", |bench| assert_eq!(bench.update(write("k", "new")), Ok(true))),
-        ("broadcast", |bench| drop(bench.ask(&json!({"type": "broadcast", "message": 9})))),
-        ("add", |bench| drop(bench.ask(&json!({"type": "add", "delta": 9})))),
-        ("write", |bench| drop(bench.ask(&json!({"type": "write", "key": "k", "value": 9})))),
-        ("txn", |bench| drop(bench.ask(&json!({"type": "txn", "txn": [["w", "k", 9]]})))),
-        ("gossip_sync", |bench| drop(bench.ask(&json!({"type": "gossip_sync", "messages": [9]})))),
-        ("kv_merge", |bench| drop(bench.ask(&json!({"type": "kv_merge", "entries": {"z": {"value": 9, "ts": 1.5}}})))),
+        ("broadcast", |bench| _ = bench.ask(&json!({"type": "broadcast", "message": 9}))),
+        ("add", |bench| _ = bench.ask(&json!({"type": "add", "delta": 9}))),
+        ("write", |bench| _ = bench.ask(&json!({"type": "write", "key": "k", "value": 9}))),
+        ("txn", |bench| _ = bench.ask(&json!({"type": "txn", "txn": [["w", "k", 9]]}))),
+        ("gossip_sync", |bench| _ = bench.ask(&json!({"type": "gossip_sync", "messages": [9]}))),
+        ("kv_merge", |bench| _ = bench.ask(&json!({"type": "kv_merge", "entries": {"z": {"value": 9, "ts": 1.5}}}))),
     ];
     for (name, change) in changes {
         let mut bench = Bench::start(&["n1", "n2"], Config { incarnation: 7, ..Config::default() });
         bench.ask(&json!({"type": "broadcast", "message": 1}));
+
         // A peer reports the same state.
         let line = {
             let mut peer = Bench::new(Config { incarnation: 7, ..Config::default() });
@@ -229,6 +263,7 @@ fn a_change_immediately_ends_convergence() {
         bench.node.handle_line(bench.now, line.as_bytes()).unwrap();
         bench.drain();
         assert!(bench.node.is_settled(), "{name}: an equal peer state should settle the node: {line}");
+
         change(&mut bench);
         assert!(!bench.node.is_settled(), "{name}");
     }
@@ -239,21 +274,28 @@ fn members_shows_which_node_blocks_convergence() {
     let mut bench = Bench::start(&["n1", "n2", "n3"], Config { incarnation: 7, ..Config::default() });
     let member = |bench: &mut Bench, id: &str| bench.ask(&json!({"type": "members"}))["members"][id].take();
     assert_eq!(member(&mut bench, "n2"), json!({"session": null, "agrees": false, "unanswered": 0, "heard_ms": null}));
+
     // The first message adds n2 to the view, and the second reports that view.
     for _ in 0..2 {
         let member = bench.node.member().unwrap();
-        let (sum, view) = (member.digest(), member.gossip().view_name());
+        let sum = member.digest();
+        let view = member.gossip().view_name();
         let sum = format!("{:016x}{:016x}", sum.vector, sum.state);
         let shown = json!({"type": "gossip", "inc": 5, "sum": sum, "agree": format!("{view:016x}"), "digest": {}});
         bench.send("n2", &shown);
     }
+
     let heard = member(&mut bench, "n2");
-    assert_eq!((&heard["session"], &heard["agrees"], &heard["heard_ms"]), (&json!(5), &json!(true), &json!(0)));
+    assert_eq!(heard["session"], 5);
+    assert_eq!(heard["agrees"], true);
+    assert_eq!(heard["heard_ms"], 0);
+
     bench.ask(&json!({"type": "broadcast", "message": 1}));
     for _ in 0..600 {
         bench.pass(100, 100);
         bench.drain();
     }
+
     for id in ["n2", "n3"] {
         let silent = member(&mut bench, id);
         assert!(silent["agrees"] == false && silent["unanswered"].as_u64() > Some(4), "{id}: {silent}");
@@ -279,8 +321,10 @@ fn an_identical_repeated_init_is_answered() {
         let reply = bench.ask(&json!({"type": "init", "node_id": me, "node_ids": ids}));
         if reply["type"] == "init_ok" { "ok".to_owned() } else { reply["text"].as_str().unwrap().to_owned() }
     };
+
     assert_eq!(again("n1", &["n1", "n2", "n3"]), "ok");
     assert_eq!(again("n1", &["n3", "n1", "n2"]), "ok");
+
     let other = again("n1", &["n1", "n2"]);
     assert_ne!(other, "ok");
     for (me, ids) in [
@@ -291,34 +335,9 @@ fn an_identical_repeated_init_is_answered() {
     ] {
         assert_eq!(again(me, ids), other, "{me} {ids:?}");
     }
+
     assert!(again("n9", &["n1", "n2", "n3"]).contains("among node_ids"));
     assert!(again("n1", &["n1", "n2", "n2"]).contains("without duplicate ids"));
-}
-
-impl Bench {
-    fn drain(&mut self) -> Vec<String> {
-        let mut lines = Vec::new();
-        loop {
-            let mut out = Vec::new();
-            if self.node.poll_transmit(self.now, &mut out).unwrap().is_none() {
-                return lines;
-            }
-            lines.push(String::from_utf8(out).unwrap().trim_end().to_owned());
-        }
-    }
-
-    /// Delivers a message for `me` from `src`, and returns the response, which must come within a minute.
-    fn send_as(&mut self, me: &str, src: &str, body: &Json) -> String {
-        let line = json!({"src": src, "dest": me, "body": body}).to_string();
-        self.node.handle_line(self.now, line.as_bytes()).unwrap();
-        for _ in 0..600 {
-            if let Some(line) = self.drain().pop() {
-                return line;
-            }
-            self.pass(100, 100);
-        }
-        panic!("the node should reply");
-    }
 }
 
 #[test]
@@ -326,20 +345,22 @@ fn an_event_reports_the_change_and_its_author() {
     let config = Config { events: true, ..Config::default() };
     let mut bench = Bench::start(&["n1", "n2"], config);
     let mut output = Vec::new();
-    let mut follow = |bench: &mut Bench| {
+    let mut record_events = |bench: &mut Bench| {
         while let Some(event) = bench.node.poll_event() {
             output.push(format!("{event:?}"));
         }
     };
+
     bench.ask(&json!({"type": "broadcast", "message": "hello"}));
-    follow(&mut bench);
+    record_events(&mut bench);
     bench.update(Change::Add(3)).unwrap();
     bench.ask(&json!({"type": "add", "delta": -1}));
     bench.update(write("k", "old")).unwrap();
     bench.update(write("k", "new")).unwrap();
-    follow(&mut bench);
+    record_events(&mut bench);
     bench.send("n2", &json!({"type": "gossip", "inc": 1, "data": [["n2@1", 0, 7]]}));
-    follow(&mut bench);
+    record_events(&mut bench);
+
     assert_eq!(
         output,
         [
@@ -358,21 +379,25 @@ fn an_event_reports_the_change_and_its_author() {
 fn unanswered_lines_are_counted_in_stats() {
     let mut bench = Bench::new(Config::default());
     let early = bench.send("c1", &json!({"type": "read", "msg_id": 1})).expect("the node replies with an error");
-    assert_eq!((&early["code"], &early["text"]), (&json!(11), &json!("not initialised")));
+    assert_eq!(early["code"], 11);
+    assert_eq!(early["text"], "not initialised");
+
     let now = bench.now;
-    let refuse = |bench: &mut Bench, body: Json| {
+    let handle = |bench: &mut Bench, body: Json| {
         let line = json!({"src": "c1", "dest": "n1", "body": body}).to_string();
         bench.node.handle_line(now, line.as_bytes())
     };
-    assert_eq!(refuse(&mut bench, json!({"type": "gossip", "value": 1})), Err(Rejected::Stranger));
+
+    assert_eq!(handle(&mut bench, json!({"type": "gossip", "value": 1})), Err(Rejected::Stranger));
     bench.node.skipped(Skipped::TooLong, 3);
     bench.node.join("n1", ["n1"], now).unwrap();
     bench.node.skipped(Skipped::Stale, 2);
     for _ in 0..2 {
-        assert_eq!(refuse(&mut bench, json!({"type": "read"})), Err(Rejected::Unanswerable));
-        assert_eq!(refuse(&mut bench, json!({"type": "read_ok", "in_reply_to": 1})), Ok(()));
+        assert_eq!(handle(&mut bench, json!({"type": "read"})), Err(Rejected::Unanswerable));
+        assert_eq!(handle(&mut bench, json!({"type": "read_ok", "in_reply_to": 1})), Ok(()));
     }
-    assert_eq!(refuse(&mut bench, json!({"type": "replicate"})), Err(Rejected::Stranger));
+    assert_eq!(handle(&mut bench, json!({"type": "replicate"})), Err(Rejected::Stranger));
+
     let stats = bench.ask(&json!({"type": "stats"}))["stats"].take();
     for (name, count) in [
         ("errors_sent", 1),
@@ -386,6 +411,7 @@ fn unanswered_lines_are_counted_in_stats() {
     ] {
         assert_eq!(stats[name], count, "{name}: {stats}");
     }
+
     assert!(SinkFull.to_string().starts_with("the buffer or frame is too small; "));
     bench.ask(&json!({"type": "add", "delta": 5}));
     assert_eq!(bench.ask(&json!({"type": "read"}))["value"], 5);
@@ -397,12 +423,18 @@ fn a_read_is_stale_if_an_earlier_write_arrives_later() {
     bench.pass(100, 100);
     let stale = |bench: &mut Bench| bench.ask(&json!({"type": "bench_stats"}))["stale_reads"].clone();
     assert_eq!(bench.ask(&json!({"type": "kv_read", "key": "k"}))["code"], 20);
-    let write = |seq: u64, key: &str, us: u64| json!({"type": "gossip", "inc": 9, "data": [["n2@9", seq - 1, ["w", key, 1, WALL_US + us]]], "digest": {"n2@9": seq}});
+    let write = |seq: u64, key: &str, us: u64| {
+        let data = json!([["n2@9", seq - 1, ["w", key, 1, WALL_US + us]]]);
+        json!({"type": "gossip", "inc": 9, "data": data, "digest": {"n2@9": seq}})
+    };
+
     assert_eq!(bench.send("n2", &write(1, "other", 50_000)), None);
     assert_eq!(stale(&mut bench), 0, "a write to another key should not make the read stale");
+
     assert_eq!(bench.send("n2", &write(2, "k", 50_000)), None);
     assert_eq!(bench.ask(&json!({"type": "kv_read", "key": "k"}))["value"], 1);
     assert_eq!(stale(&mut bench), 1, "a late write should make the read of the missing key stale");
+
     let late = |ts: f64| json!({"type": "kv_merge", "entries": {"k": {"value": 2, "ts": ts}}});
     assert_eq!(bench.ask(&late(WALL_US as f64 / 1e6 + 0.08))["updated"], 1);
     assert_eq!(stale(&mut bench), 2, "a late merge from a client should make the read of 1 stale");
@@ -414,10 +446,12 @@ fn superseded_writes_make_only_reads_of_replaced_values_stale() {
     for key in ["constant", "changing"] {
         bench.ask(&json!({"type": "write", "key": key, "value": 0}));
     }
+
     for key in ["constant", "changing"].repeat(10) {
         assert_eq!(bench.ask(&json!({"type": "kv_read", "key": key}))["value"], 0);
     }
     bench.pass(100, 100);
+
     // Only the last of five writes arrives, and it is later than all reads.
     let data = json!([["n2@9", 0, [4], ["w", "changing", 5, WALL_US + 50_000]]]);
     bench.send("n2", &json!({"type": "gossip", "inc": 9, "data": data, "digest": {"n2@9": 5}}));
@@ -437,20 +471,29 @@ fn unanswered_lines_before_init_are_counted() {
         (r#"{"src":"c1","dest":"n1","body":{"type":"read","msg_id":1}}"#, Ok(())),
         (r#"{"src":"c1","dest":"n1","body":{"type":"read","msg_id":2}}"#, Err(Rejected::ReplyPending)),
     ];
+
     assert!(matches!(bench.node.handle_line(now, b"{"), Err(Rejected::Malformed(_))));
     for (line, handled) in lines {
         assert_eq!(bench.node.handle_line(now, line.as_bytes()), handled, "{line}");
     }
+
     let stats = bench.node.stats();
-    assert_eq!((stats.lines, stats.malformed_lines, stats.unanswerable), (7, 1, 3));
-    assert_eq!((stats.strangers, stats.replies_received, stats.errors_sent), (1, 1, 1));
+    assert_eq!(stats.lines, 7);
+    assert_eq!(stats.malformed_lines, 1);
+    assert_eq!(stats.unanswerable, 3);
+    assert_eq!(stats.strangers, 1);
+    assert_eq!(stats.replies_received, 1);
+    assert_eq!(stats.errors_sent, 1);
+
     // The reply is lost, and the next line is read.
     assert_eq!(bench.node.poll_transmit(now, &mut Full), Err(SinkFull));
     assert_eq!(bench.node.stats().sink_full, 1);
     assert_eq!(bench.drain(), Vec::<String>::new());
     assert_eq!(bench.ask(&json!({"type": "read"}))["code"], 11);
-    assert_eq!((bench.node.stats().sink_full, bench.node.poll_timeout()), (1, None));
-    assert_eq!((bench.node.incarnation(), bench.node.is_name_used_up()), (7, false));
+    assert_eq!(bench.node.stats().sink_full, 1);
+    assert_eq!(bench.node.poll_timeout(), None);
+    assert_eq!(bench.node.incarnation(), 7);
+    assert!(!bench.node.is_name_used_up());
 }
 
 /// A sink that is always full.
@@ -469,8 +512,10 @@ fn fixed_storage_capacities_cannot_be_changed() {
     assert!(matches!(Node::<Tiny>::with_limits(config, limits), Err(ConfigError::Capacity { .. })));
     assert!(Node::<Tiny>::with_limits(config, Tiny::LIMITS).is_ok());
     assert!(Node::<Heap>::with_limits(Config::default(), Limits { events: 10, ..Heap::LIMITS }).is_ok());
+
     let mut place = None;
-    assert!(Node::<Tiny>::new_in(&mut place, Config { fanout: 0, ..config }).is_err() && place.is_none());
+    assert!(Node::<Tiny>::new_in(&mut place, Config { fanout: 0, ..config }).is_err());
+    assert!(place.is_none());
 }
 
 #[test]
@@ -480,6 +525,7 @@ fn errors_have_readable_messages() {
     {
         assert!(rejected.reason().contains(words) && rejected.to_string() == rejected.reason(), "{rejected:?}");
     }
+
     for (error, words) in [
         (UpdateError::TooLong { max_bytes: 32 }, "longer than 32 bytes"),
         (UpdateError::Full(Bound::Keys(4)), "4"),
@@ -489,6 +535,7 @@ fn errors_have_readable_messages() {
     ] {
         assert!(error.to_string().contains(words), "{error}");
     }
+
     let source = |error: JoinError| std::error::Error::source(&error).map(ToString::to_string);
     assert_eq!(source(JoinError::Config(ConfigError::Fanout)), Some(ConfigError::Fanout.to_string()));
     assert_eq!(source(JoinError::DuplicateId), None);
@@ -500,11 +547,14 @@ fn a_member_reports_its_identity_and_status() {
     let shown = format!("{member:?}");
     assert!(shown.contains(r#"id: "n2""#) && shown.contains("settled: false"), "{shown}");
     assert_eq!([member.id(NodeIndex(0)), member.id(member.me())], ["n1", "n2"]);
+
     let before = member.digest();
     member.update(Now::monotonic_ms(0), Change::Add(1)).unwrap();
     assert_ne!(member.digest(), before);
     let stats = member.stats();
-    assert_eq!((stats.members, stats.rows, stats.settled), (2, 1, 0));
+    assert_eq!(stats.members, 2);
+    assert_eq!(stats.rows, 1);
+    assert_eq!(stats.settled, 0);
 }
 
 #[test]
@@ -535,6 +585,7 @@ fn a_duplicate_field_is_an_error() {
         let replies = bench.drain();
         assert!(replies[0].contains("duplicate field"), "{replies:?}");
     }
+
     assert_eq!(bench.node.member().unwrap().store().counter.value(), 0);
 }
 
@@ -557,6 +608,7 @@ fn end_of_input_sends_pending_pushes_and_stops_timers() {
     }
     bench.drain();
     assert!(bench.node.poll_timeout().is_some());
+
     bench.node.finish(bench.now);
     let lines = bench.drain();
     assert!(lines.iter().any(|line| line.contains(r#""data""#)), "{lines:?}");

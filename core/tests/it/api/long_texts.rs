@@ -75,9 +75,11 @@ fn the_longest_strings_replicate_with_both_strategies() {
             ok(&ask(&mut sim, at % 3, &format!(r#""type":"write","key":{key},"value":{value}"#)), "write_ok");
             ok(&ask(&mut sim, at % 3, &format!(r#""type":"broadcast","message":{key}"#)), "broadcast_ok");
         }
+
         sim.converge(60_000);
         sim.fall_silent(60_000);
         sim.assert_equal_states();
+
         for (at, text) in texts.iter().enumerate() {
             let key = serde_json::to_string(text).unwrap();
             let value = &texts[(at + 1) % texts.len()];
@@ -88,9 +90,11 @@ fn the_longest_strings_replicate_with_both_strategies() {
                 assert!(reply["txn"][0][2] == **value, "{strategy:?}, key {at}, node {node}");
             }
         }
+
         let read = ask(&mut sim, 2, r#""type":"read""#);
         let values = read["messages"].as_array().unwrap();
-        assert!(values.len() == 6 && texts.iter().all(|text| values.iter().any(|value| *value == **text)));
+        assert!(values.len() == 6);
+        assert!(texts.iter().all(|text| values.iter().any(|value| *value == **text)));
         assert!(sim.take_longest() > 2 * TEXT_BYTES_MAX);
     }
 }
@@ -115,6 +119,7 @@ fn one_extra_byte_is_an_error_that_names_the_limit() {
             }
         }
     }
+
     assert_eq!(sim.node(0).replica().own_seq(), 0);
 }
 
@@ -129,10 +134,12 @@ fn the_longest_strings_survive_tiny_messages_and_faults() {
             update(&mut sim, at % 3, write);
             update(&mut sim, at % 3, Change::Broadcast(Value::Text(text)));
         }
+
         sim.converge(240_000);
         sim.fall_silent(600_000);
         sim.assert_equal_states();
-        assert_eq!((sim.node(0).store().map.len(), sim.node(0).store().set.len()), (6, 6));
+        assert_eq!(sim.node(0).store().map.len(), 6);
+        assert_eq!(sim.node(0).store().set.len(), 6);
     }
 }
 
@@ -148,20 +155,22 @@ fn a_string_longer_than_the_window_is_still_transferred() {
             update(&mut sim, 0, Change::Broadcast(Value::Text(&text)));
             sim.run_for_ms(100);
         }
+
         sim.converge(400_000);
         sim.restart(2, None);
         sim.converge(400_000);
         sim.fall_silent(600_000);
         sim.assert_equal_states();
+
         // The nodes receive twice the state plus duplicates, because an entry is in flight for longer than the first
-        // retry interval. A faster link stays below 3 times the state (`faults.rs`).
+        // retry interval. A faster link stays below 3 times the state (`faults/cluster.rs`).
         let state: u64 = longest_texts().iter().map(|_| 3 * TEXT_BYTES_MAX as u64).sum();
         let times = match strategy {
             Strategy::Rumor => 4,
             Strategy::Relay => 13,
         };
-        let handed = sim.traffic()[2].addressed_bytes;
-        assert!(handed < times * state, "{strategy:?}: {handed} bytes for a state of {state}");
+        let received = sim.traffic()[2].addressed_bytes;
+        assert!(received < times * state, "{strategy:?}: {received} bytes for a state of {state}");
     }
 }
 
@@ -173,6 +182,7 @@ fn overwrites_reuse_the_arena_many_times() {
         let links = Links { delay: Delay::Uniform { least_us: 1_000, most_us: 5_000 }, ..CALM };
         let mut sim =
             Sim::with_limits(3, 3, links, Config { gossip_interval_ms: Some(20), ..config(strategy) }, limits);
+
         let mut rng = Rng::new(1);
         let mut written = 0;
         while written < 40 * limits.store_text_bytes {
@@ -184,6 +194,7 @@ fn overwrites_reuse_the_arena_many_times() {
             written += text.len();
             sim.run_for_ms(5);
         }
+
         sim.converge(60_000);
         sim.fall_silent(60_000);
         sim.assert_equal_states();
@@ -212,6 +223,7 @@ fn a_local_write_to_a_full_arena_fails_and_uses_no_dot() {
     for key in 0..3 {
         ok(&ask(&mut sim, 0, &format!(r#""type":"write","key":{key},"value":"{}""#, long("a"))), "write_ok");
     }
+
     let before = (State::of(sim.node(0)).map, sim.node(0).replica().own_seq(), sim.node(0).digest());
     for body in [
         r#""type":"write","key":3,"value":"b""#,
@@ -222,12 +234,15 @@ fn a_local_write_to_a_full_arena_fails_and_uses_no_dot() {
     ] {
         let reply = ask(&mut sim, 0, body);
         let text = format!("store full: its strings take at most {THREE} bytes");
-        assert_eq!((&reply["code"], reply["text"].as_str()), (&11.into(), Some(&*text)), "{body}");
+        assert_eq!(reply["code"], 11, "{body}");
+        assert_eq!(reply["text"].as_str(), Some(&*text), "{body}");
     }
+
     let write = Change::Write { key: Value::Int(9), value: Value::Text("b") };
     let refused = sim.with(0, |node, now| node.update(now, write));
     assert!(matches!(refused, Err(UpdateError::Full(_))), "{refused:?}");
     assert_eq!(before, (State::of(sim.node(0)).map, sim.node(0).replica().own_seq(), sim.node(0).digest()));
+
     // A value that is no longer than the one it replaces always fits, and freed space can be reused.
     ok(&ask(&mut sim, 0, &format!(r#""type":"write","key":0,"value":"{}""#, long("c"))), "write_ok");
     ok(&ask(&mut sim, 0, &format!(r#""type":"txn","txn":[["w",1,1],["w","k","{}"]]"#, &long("d")[1..])), "txn_ok");
@@ -244,16 +259,26 @@ fn a_remote_entry_for_a_full_arena_is_accepted_once_it_fits() {
         let write = |sim: &mut Sim, key, value: &str| {
             update(sim, 0, Change::Write { key: Value::Int(key), value: Value::Text(value) });
         };
-        (0..5).for_each(|key| write(&mut sim, key, &key.to_string().repeat(TEXT_BYTES_MAX)));
+
+        for key in 0..5 {
+            write(&mut sim, key, &key.to_string().repeat(TEXT_BYTES_MAX));
+        }
         sim.run_for_ms(10_000);
-        assert!(sim.node(1).digest() == sim.node(0).digest() && sim.node(2).digest() != sim.node(0).digest());
-        assert_eq!((sim.node(1).store().map.len(), sim.node(2).store().map.len()), (5, 3));
+        assert!(sim.node(1).digest() == sim.node(0).digest());
+        assert!(sim.node(2).digest() != sim.node(0).digest());
+        assert_eq!(sim.node(1).store().map.len(), 5);
+        assert_eq!(sim.node(2).store().map.len(), 3);
         let refused = sim.node(2).stats().refused_full;
         assert!(refused >= 2, "at least 2 refusals should be counted, not {refused}");
+
         sim.run_for_ms(60_000);
-        assert!(sim.node(2).stats().refused_full > refused && !sim.nodes().any(Member::is_settled));
+        assert!(sim.node(2).stats().refused_full > refused);
+        assert!(!sim.nodes().any(Member::is_settled));
+
         // Overwriting values frees space for the pending ones.
-        (0..3).for_each(|key| write(&mut sim, key, "short"));
+        for key in 0..3 {
+            write(&mut sim, key, "short");
+        }
         sim.converge(120_000);
         sim.fall_silent(120_000);
         sim.assert_equal_states();
@@ -268,10 +293,14 @@ fn a_full_set_rejects_long_strings_and_keeps_its_contents() {
     for round in 0..30 {
         let text = format!("{round}{}", &texts[0][2..]);
         let reply = ask(&mut sim, 0, &format!(r#""type":"broadcast","message":"{text}""#));
-        kept += usize::from(reply["type"] == "broadcast_ok");
-        assert!(reply["type"] == "broadcast_ok" || reply["code"] == 11);
+        if reply["type"] == "broadcast_ok" {
+            kept += 1;
+        } else {
+            assert_eq!(reply["code"], 11);
+        }
     }
-    assert_eq!(kept, 20);
+
+    assert_eq!(kept, LIMITS.set_text_bytes / TEXT_BYTES_MAX);
     let values = sim.node(0).store().set.values();
     assert!(
         values.enumerate().all(|(at, value)| matches!(value, Value::Text(text) if text.starts_with(&at.to_string())))

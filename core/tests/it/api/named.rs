@@ -63,8 +63,11 @@ fn requests_update_named_counters_and_sets() {
             assert_eq!(body, expected, "{asked}");
         }
     }
+
     let store = one.node().store();
-    assert_eq!((store.map.len(), store.map.iter().count(), store.map.stored().count()), (0, 0, 3));
+    assert_eq!(store.map.len(), 0);
+    assert_eq!(store.map.iter().count(), 0);
+    assert_eq!(store.map.stored().count(), 3);
 }
 
 #[test]
@@ -85,8 +88,10 @@ fn long_or_reserved_names_are_rejected_without_effect() {
         let reply = one.ask(&body);
         assert!(reply["code"] == 12 && reply["text"].as_str().unwrap().contains(field), "{body}: {reply}");
     }
+
     let refused = one.with(|node, now| node.member_mut().unwrap().add_to_counter(now, &long, 1));
     assert_eq!(refused, Err(UpdateError::BadName { max_bytes: 160 }));
+
     let max = "n".repeat(160);
     assert!(one.with(|node, now| node.member_mut().unwrap().add_to_counter(now, &max, i64::MAX)).is_ok());
     let over = one.with(|node, now| node.member_mut().unwrap().add_to_counter(now, &max, 1));
@@ -101,6 +106,7 @@ fn a_lone_node_frees_an_expired_key_immediately() {
     member.write_with_ttl(at(0), Value::Text("here"), Value::Int(1), 1).unwrap();
     member.handle_timeout(at(500));
     assert_eq!(member.store().map.room(), free - 1);
+
     member.handle_timeout(at(2_000));
     assert_eq!(member.store().map.room(), free);
 }
@@ -114,10 +120,16 @@ fn staged_additions_are_all_counted() {
         node.member_mut().unwrap().add_to_counter(at(ms), name, delta).unwrap();
     };
     let value = |node: &rumormill_core::Node<Heap>, name: &str| node.member().unwrap().counter(name);
+
     for turn in 0..3 {
         // One counter many times, and two in turn.
-        (0..5).for_each(|_| add(&mut node, turn, "a", 1));
-        (0..5).for_each(|by| ["a", "b"].iter().for_each(|name| add(&mut node, turn, name, by)));
+        for _ in 0..5 {
+            add(&mut node, turn, "a", 1);
+        }
+        for by in 0..5 {
+            add(&mut node, turn, "a", by);
+            add(&mut node, turn, "b", by);
+        }
         assert_eq!(
             value(&node, "b"),
             (turn > 0).then_some(10 * i128::from(turn)),
@@ -126,12 +138,14 @@ fn staged_additions_are_all_counted() {
         sync(&mut node, &mut disk, at(turn));
         assert_eq!(value(&node, "a"), Some(15 * i128::from(turn + 1)));
     }
+
     // A deleted counter restarts at 0, even while the deletion is staged. An addition rejected by a full disk is not
     // counted.
     node.member_mut().unwrap().delete_counter(at(9), "b").unwrap();
     add(&mut node, 9, "b", 4);
     sync(&mut node, &mut disk, at(9));
     assert_eq!(value(&node, "b"), Some(4));
+
     add(&mut node, 10, "b", 100);
     let full = node.poll_persist(at(10), &mut Vec::new()).unwrap().unwrap();
     node.handle_disk_full(at(10), full.number);
@@ -139,8 +153,10 @@ fn staged_additions_are_all_counted() {
     add(&mut node, 2_001, "b", 1);
     sync(&mut node, &mut disk, at(2_001));
     assert_eq!(value(&node, "b"), Some(5));
+
     let back = disk::node_with(limits, &disk, 9, r#"["n1"]"#, at(3_000));
-    assert_eq!((value(&back, "a"), value(&back, "b")), (Some(45), Some(5)));
+    assert_eq!(value(&back, "a"), Some(45));
+    assert_eq!(value(&back, "b"), Some(5));
 }
 
 #[test]
@@ -149,48 +165,72 @@ fn deleting_a_set_removes_its_elements_and_keeps_other_sets() {
     for (set, element) in [("days", "mon"), ("days", "tue"), ("other", "mon")] {
         member.insert_into_set(at(0), set, element).unwrap();
     }
+
     assert!(member.delete_set(at(1), "days").unwrap().is_some());
-    assert_eq!((elements(&member, "days").len(), elements(&member, "other").len()), (0, 1));
+    assert_eq!(elements(&member, "days").len(), 0);
+    assert_eq!(elements(&member, "other").len(), 1);
     assert_eq!(member.delete_set(at(2), "days"), Ok(None), "deleting an empty set should change nothing");
+}
+
+/// What an event reports about a key.
+#[derive(Debug, Default, PartialEq)]
+struct Reported {
+    is_reserved: bool,
+    ttl_s: Option<u64>,
+    /// Empty for a deletion.
+    value: String,
 }
 
 #[test]
 fn old_versions_see_expiring_keys_as_plain_keys() {
-    let told = |raw_events| {
+    let events = |raw_events| {
         let mut options = Options::new(Config { events: true, incarnation: 5, ..Config::default() });
         options.limits = Some(Limits { events: 64, ..large_limits(1) });
-        (options.raw_events, options.tells_deletions) = (raw_events, true);
+        options.raw_events = raw_events;
+        options.tells_deletions = true;
         let mut member = Member::<Heap>::join_with_options(options, "n1", ["n1"], at(0)).unwrap();
+
         member.add_to_counter(at(0), "jobs", 3).unwrap();
         member.insert_into_set(at(0), "days", "mon").unwrap();
         member.write_with_ttl(at(0), Value::Text("here"), Value::Text("host"), 30).unwrap();
         member.write_with_ttl(at(0), Value::Text("port"), Value::Int(-80), 30).unwrap();
         member.remove_from_set(at(0), "days", "mon").unwrap();
-        let mut told = Vec::new();
+
+        let mut events = Vec::new();
         while let Some(event) = member.poll_event() {
             match event {
                 Event::Changed { change: Applied::Written { key, value }, .. } => {
-                    let ttl_s = Expiring::of(value).map(|expiring| expiring.ttl_s);
-                    told.push((ReservedKey::of(key).is_some(), ttl_s, format!("{value:?}")));
+                    let ttl_s = Expiring::of(value).map(|expiring| expiring.ttl_s.into());
+                    events.push(Reported {
+                        is_reserved: ReservedKey::of(key).is_some(),
+                        ttl_s,
+                        value: format!("{value:?}"),
+                    });
                 }
                 Event::Changed { change: Applied::Deleted { key }, .. } => {
-                    told.push((ReservedKey::of(key).is_some(), None, String::new()));
+                    events.push(Reported { is_reserved: ReservedKey::of(key).is_some(), ..Reported::default() });
                 }
                 _ => {}
             }
         }
+
         let mut seen: Vec<_> = member.store().map.iter().map(|(key, value, _)| format!("{key:?} {value:?}")).collect();
         seen.sort();
         assert_eq!(seen, [r#"Text("here") Text("host")"#, r#"Text("port") Int(-80)"#]);
-        assert_eq!((member.store().map.len(), member.store().map.stored().count()), (2, 3));
-        told
+        assert_eq!(member.store().map.len(), 2);
+        assert_eq!(member.store().map.stored().count(), 3);
+        events
     };
-    let plain = told(false);
-    assert_eq!(plain, [(false, None, r#"Text("host")"#.to_owned()), (false, None, "Int(-80)".to_owned())]);
-    let raw = told(true);
+
+    let [plain, raw] = [false, true].map(events);
+
+    assert_eq!(
+        plain,
+        [r#"Text("host")"#, "Int(-80)"].map(|value| Reported { value: value.into(), ..Reported::default() })
+    );
     // The element was removed before events were polled, so only its deletion is reported.
-    assert_eq!(raw.iter().filter(|event| event.0).count(), 2, "{raw:?}");
-    assert_eq!(raw.iter().filter(|event| event.1 == Some(30)).count(), 2, "{raw:?}");
+    assert_eq!(raw.iter().filter(|event| event.is_reserved).count(), 2, "{raw:?}");
+    assert_eq!(raw.iter().filter(|event| event.ttl_s == Some(30)).count(), 2, "{raw:?}");
 }
 
 /// Counters, sets and removals on all nodes, with lost, late and duplicate messages, partitions, wrong clocks and
@@ -203,19 +243,36 @@ fn counters_and_sets_stay_exact_under_faults() {
     }
 }
 
+/// An insertion into the set of [`random_run`].
+struct Insertion {
+    key: String,
+    stamp_us: u64,
+    /// Whether a removal has observed it.
+    is_removed: bool,
+}
+
+/// The entries that a node stores under the wanted reserved keys.
+fn insertions(node: &Member<Heap>, is_wanted: impl Fn(ReservedKey<'_>) -> bool) -> Vec<Insertion> {
+    let entries = node.store().map.stored().filter(|(key, ..)| ReservedKey::of(*key).is_some_and(&is_wanted));
+    entries.map(|(key, _, stamp_us)| Insertion { key: format!("{key:?}"), stamp_us, is_removed: false }).collect()
+}
+
 fn random_run(seed: u64, strategy: Strategy) {
     let mut sim = cluster(5, seed, HOSTILE, strategy);
     let mut rng = Rng::new(seed ^ 0x5e75);
     for node in 0..5 {
         sim.set_clock(node, Some(rng.below(40_000_000) as i64 - 20_000_000));
     }
+
     let mut sums = BTreeMap::<String, i128>::new();
-    // Each addition's key and timestamp, and whether a removal observed it.
-    let mut added: Vec<(String, u64, bool)> = Vec::new();
+    let mut added: Vec<Insertion> = Vec::new();
+
     for phase in 0..3 {
         for _ in 0..60 {
             let node = rng.below(5) as usize;
-            let (name, element) = (format!("c{}", rng.below(3)), format!("e{}", rng.below(4)));
+            let name = format!("c{}", rng.below(3));
+            let element = format!("e{}", rng.below(4));
+
             match rng.below(10) {
                 0..4 => {
                     let by = rng.below(20) as i64 - 5;
@@ -225,36 +282,31 @@ fn random_run(seed: u64, strategy: Strategy) {
                 4..7 => {
                     sim.with(node, |member, now| member.insert_into_set(now, "s", &element)).unwrap();
                     let me = format!("n{node}@{}", sim.node(node).incarnation());
-                    let (key, _, stamp_us) = sim
-                        .node(node)
-                        .store()
-                        .map
-                        .stored()
-                        .find(|(key, ..)| {
-                            let expected = ReservedKey::Element { set: "s", element: &element, writer: &me };
-                            ReservedKey::of(*key) == Some(expected)
-                        })
-                        .unwrap();
-                    added.push((format!("{key:?}"), stamp_us, false));
+                    let own = ReservedKey::Element { set: "s", element: &element, writer: &me };
+                    added.push(insertions(sim.node(node), |key| key == own).remove(0));
                 }
                 7 => {
-                    for (key, _, stamp_us) in sim.node(node).store().map.stored() {
-                        if matches!(ReservedKey::of(key), Some(ReservedKey::Element { element: found, .. }) if found == element)
-                        {
-                            let key = format!("{key:?}");
-                            let seen = added.iter_mut().filter(|add| add.0 == key && add.1 <= stamp_us);
-                            seen.for_each(|add| add.2 = true);
+                    let is_of_element = |key: ReservedKey<'_>| match key {
+                        ReservedKey::Element { element: found, .. } => found == element,
+                        _ => false,
+                    };
+                    for stored in insertions(sim.node(node), is_of_element) {
+                        for insertion in &mut added {
+                            insertion.is_removed |=
+                                insertion.key == stored.key && insertion.stamp_us <= stored.stamp_us;
                         }
                     }
                     sim.with(node, |member, now| member.remove_from_set(now, "s", &element)).unwrap();
                 }
                 _ => {
                     let side: Vec<usize> = (0..5).filter(|_| rng.chance(300)).collect();
-                    if rng.chance(400) { sim.cut(&side, false) } else { sim.heal() }
+                    if rng.chance(400) { sim.partition(&side) } else { sim.heal() }
                 }
             }
+
             sim.run_for_ms(rng.below(300));
         }
+
         sim.heal();
         sim.converge(120_000);
         // The nodes have no disks, so one of them has to keep the state.
@@ -266,21 +318,19 @@ fn random_run(seed: u64, strategy: Strategy) {
             }
         }
     }
+
     sim.converge(300_000);
     sim.assert_equal_states();
-    let left: BTreeSet<String> = added.iter().filter(|add| !add.2).map(|add| add.0.clone()).collect();
+    let left: BTreeSet<String> =
+        added.into_iter().filter(|insertion| !insertion.is_removed).map(|insertion| insertion.key).collect();
+
     for node in 0..5 {
         let member = sim.node(node);
         for (name, sum) in &sums {
             assert_eq!(member.counter(name), Some(*sum), "seed {seed}: {name} at n{node}");
         }
-        let held: BTreeSet<String> = member
-            .store()
-            .map
-            .stored()
-            .filter(|(key, ..)| matches!(ReservedKey::of(*key), Some(ReservedKey::Element { .. })))
-            .map(|(key, ..)| format!("{key:?}"))
-            .collect();
+        let stored = insertions(member, |key| matches!(key, ReservedKey::Element { .. }));
+        let held: BTreeSet<String> = stored.into_iter().map(|insertion| insertion.key).collect();
         assert_eq!(held, left, "seed {seed}: n{node}");
         let found = elements(member, "s");
         assert!((0..4).all(|at| member.set_contains("s", &format!("e{at}")) == found.contains(&format!("e{at}"))));
@@ -300,6 +350,7 @@ fn a_renewed_key_stays_and_an_abandoned_one_expires() {
             }
             (sim.now_us() - since_us) / 1_000
         };
+
         // Clocks that are wrong by a year change nothing.
         sim.set_clock(0, Some(-31_536_000_000_000));
         sim.set_clock(1, Some(31_536_000_000_000));
@@ -314,9 +365,12 @@ fn a_renewed_key_stays_and_an_abandoned_one_expires() {
             }
         }
         assert!(sim.nodes().all(|node| node.store().map.get(key).is_some()), "{strategy:?}");
+
         let renewed_us = sim.now_us() - 1_000_000;
+        // The last renewal was a second ago, and the TTL is three seconds.
         let late_ms = gone_after(&mut sim, 0) + 1_000 - 3_000;
         assert!(late_ms <= 600, "{strategy:?}: {late_ms} ms late at its writer");
+
         // The deletion may have been lost, but its repetition must arrive.
         sim.links_mut().loss = 0.0;
         sim.run_for_ms(2_000);
@@ -342,11 +396,14 @@ fn a_later_write_without_a_ttl_makes_a_key_persistent() {
     assert_eq!(one.ask(r#""type":"kv_write","key":"a","value":"b","ttl":2"#)["type"], "kv_write_ok");
     assert_eq!(one.ask(r#""type":"kv_write","key":"c","value":5,"ttl":2"#)["type"], "kv_write_ok");
     assert_eq!(one.ask(r#""type":"kv_read","key":"c""#)["value"], 5);
+
     one.run_for_ms(1_000);
     one.update(Change::Write { key: Value::Text("a"), value: Value::Text("b") });
     one.run_for_ms(2_000);
+
     assert_eq!(one.ask(r#""type":"kv_read","key":"a""#)["value"], "b");
     assert_eq!(one.ask(r#""type":"kv_read","key":"c""#)["code"], 20);
+
     one.run_for_ms(500);
     assert_eq!(one.node().poll_timeout(), None, "no timer should remain armed");
     assert_eq!(Heap::LIMITS.keys, one.node().store().map.room() + 1);
@@ -359,10 +416,12 @@ fn a_device_deletes_expired_keys_when_its_driver_asks() {
     member.write_with_ttl(at(0), Value::Text("here"), Value::Text("yes"), 3).unwrap();
     member.update(at(0), Change::Write { key: Value::Text("stays"), value: Value::Int(1) }).unwrap();
     let keys = |member: &Member<Tiny>| member.store().map.iter().count();
+
     for second in 0..3 {
         member.expire(at(1_000 * second), &mut expiry);
         assert_eq!(keys(&member), 2, "after {second} s");
     }
+
     member.expire(at(3_000), &mut expiry);
     assert_eq!(keys(&member), 1);
 }
@@ -377,9 +436,11 @@ fn counters_beyond_the_cached_totals_are_correct() {
                 node.add_to_counter(now, &at.to_string(), at).unwrap();
             }
         }
+
         for at in [7, 4_199] {
             node.delete_counter(now, &at.to_string()).unwrap();
         }
+
         for at in 0..4_201 {
             let expected = (at != 7 && at < 4_199).then_some(2 * at);
             assert_eq!(node.counter(&at.to_string()), expected, "{at}");

@@ -81,12 +81,14 @@ impl<S: Storage> Replicated<Own<S>> for Scores<S> {
     fn merge(&mut self, _: &mut Causality<Own<S>>, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
         let (name, best) = read(entry).ok_or(Refused::Unreadable)?;
         let link = Link::new(dot.seq, dot.row.0);
+
         let at = match self.scores.iter().position(|score| score.name == name) {
             Some(at) if best <= self.scores[at].best => return Ok(Merged::Superseded),
             Some(at) => {
                 let row = self.scores[at].link.note as usize;
                 self.rows[row].remove(&mut self.scores, at as u32);
-                (self.scores[at].best, self.scores[at].link) = (best, link);
+                self.scores[at].best = best;
+                self.scores[at].link = link;
                 at
             }
             None if self.scores.len() == NAMES_MAX => return Err(Refused::Full(FULL)),
@@ -96,6 +98,7 @@ impl<S: Storage> Replicated<Own<S>> for Scores<S> {
                 self.scores.len() - 1
             }
         };
+
         self.rows[dot.row.at()].insert(&mut self.scores, at as u32);
         Ok(Merged::Applied)
     }
@@ -160,7 +163,8 @@ impl<S: Storage> Requests<Own<S>> for Scores<S> {
                 };
                 let best = if request.has("best")? { request.int("best", 0, 1_000)? } else { 0 };
                 let is_new = cx.change(Self::change(name, best))?;
-                let (me, members) = (cx.me().to_owned(), cx.members().count() as i64);
+                let me = cx.me().to_owned();
+                let members = cx.members().count() as i64;
                 cx.reply("score_ok", |reply| {
                     reply.int("new", is_new.into()).value("by", Value::Text(&me)).int("members", members);
                 })
@@ -191,18 +195,22 @@ fn converges<S: Storage>(strategy: Strategy, seed: u64) {
     let links = Links { delay, loss: 0.1, duplicates: 0.1, ..Links::default() };
     let make = |seat: Seat<'_>| seat.member(config(strategy));
     let mut cluster = Cluster::<Member<Own<S>>>::new(4, links, reseed(seed), make);
+
     cluster.partition(&[2, 3]);
     for turn in 0..40 {
-        let (name, score) = (["ann", "b\"ob\n", "cé"][turn % 3], (turn * 7 % 11) as i64);
+        let name = ["ann", "b\"ob\n", "cé"][turn % 3];
+        let score = (turn * 7 % 11) as i64;
         let change = |node: &mut Member<Own<S>>, now| node.update(now, Scores::<S>::change(name, score));
         cluster.with(turn % 4, change).expect("the table has capacity");
         cluster.with(turn % 4, |node, now| node.update(now, Change::Add(1))).expect("the counter does not overflow");
         cluster.run_for_ms(100);
     }
+
     cluster.heal();
     cluster.links_mut().loss = 0.0;
     cluster.converge(60_000);
     cluster.fall_silent(120_000);
+
     for node in cluster.nodes() {
         assert_eq!(node.store().own.best(), [("ann", 10), ("b\"ob\n", 10), ("cé", 10)]);
         assert_eq!(node.store().counter.value(), 40);
@@ -223,24 +231,32 @@ fn a_custom_table_converges_with_any_storage_and_strategy() {
 #[test]
 fn a_restarted_device_refuses_changes_until_peers_accept_its_row() {
     let make = |seat: Seat<'_>| seat.member(config(Strategy::Rumor));
-    let (mut cluster, mut refusals) = (Cluster::<Member<Own<Tiny>>>::new(3, crate::support::CALM, reseed(0), make), 0);
+    let mut cluster = Cluster::<Member<Own<Tiny>>>::new(3, crate::support::CALM, reseed(0), make);
+    let mut refusals = 0;
     cluster.partition(&[1]);
+
     for start in 1..30 {
         cluster.start(2, make);
         // The guide asks a device to wait for this before it changes a custom data type.
-        assert!((0..50).any(|_| {
+        let start_us = cluster.now_us();
+        cluster.run_for_ms(100);
+        while !cluster.node(2).has_caught_up_with(rumormill_core::NodeIndex(0)) {
+            assert!(cluster.now_us() < start_us + 5_000_000, "the device should catch up within 5 s");
             cluster.run_for_ms(100);
-            cluster.node(2).has_caught_up_with(rumormill_core::NodeIndex(0))
-        }));
+        }
+
         let update = |node: &mut Member<Own<Tiny>>, now| node.update(now, Scores::<Tiny>::change("ann", start));
-        if cluster.with(2, update).is_err() {
+        let outcome = cluster.with(2, update);
+        if outcome.is_err() {
             refusals += 1;
             cluster.run_for_ms(3_000);
             cluster.with(2, update).unwrap();
         }
+
         cluster.run_for_ms(5_000);
         assert_eq!(cluster.node(0).store().own.best(), [("ann", start)]);
     }
+
     assert!(refusals > 0);
 }
 
@@ -288,6 +304,7 @@ fn custom_requests_are_answered_like_built_in_ones() {
     alone.check(r#""type": "score", "name": "a\"nn", "best": 4"#, r#""score_ok", "new": 0, "by": "n1", "members": 2"#);
     alone.check(r#""type": "score", "name": "bob", "best": null"#, r#""score_ok", "new": 1, "by": "n1", "members": 2"#);
     alone.check(r#""type": "scores""#, r#""scores_ok", "names": ["a\"nn", "bob"], "best": [5, 0]"#);
+
     alone.check(r#""type": "score", "name": 5"#, r#""error", "code": 1001, "text": "a name is no number""#);
     alone.check(
         r#""type": "score", "name": "a", "best": 1001"#,
@@ -313,13 +330,16 @@ fn a_full_custom_table_has_its_own_error_and_one_event() {
         let reply = alone.ask(&format!(r#""type": "score", "name": "name {at}""#));
         assert!(reply.contains("score_ok"), "{reply}");
     }
+
     for name in ["one more", "and one"] {
         alone.check(
             &format!(r#""type": "score", "name": "{name}""#),
             r#""error", "code": 11, "text": "scores full: there are at most 8 names""#,
         );
     }
-    assert_eq!((alone.node.poll_refusal(), alone.node.poll_refusal()), (Some(FULL), None));
+
+    assert_eq!(alone.node.poll_refusal(), Some(FULL));
+    assert_eq!(alone.node.poll_refusal(), None);
     alone.check(r#""type": "score", "name": "name 3", "best": 1"#, r#""score_ok", "new": 1, "by": "n1", "members": 2"#);
 }
 
@@ -328,14 +348,17 @@ fn an_entry_too_large_for_any_message_is_rejected_locally() {
     let mut alone = Alone::new();
     let now = alone.now;
     let member = alone.node.member_mut().expect("the node is initialized");
+
     let long = "x".repeat(25);
     let three = Entry::three(SCORE, [Arg::Text(&long[1..]); 3]);
     for entry in [entry(&long, 1), three, Entry::one(Tag(b'"'), Arg::Int(1)), Entry::one(SCORE, Arg::Int(1))] {
         assert_eq!(member.update(now, Change::Entry(entry)), Err(UpdateError::Unreadable), "{entry:?}");
     }
+
     assert_eq!(member.update(now, Change::Add(i64::MAX)).map(|dot| dot.map(|dot| dot.seq)), Ok(Some(1)));
     let longest = Scores::<Tiny>::change(&long[1..], 7);
     assert_eq!(member.update(now, longest).map(|dot| dot.map(|dot| dot.seq)), Ok(Some(2)));
+
     let counted = Event::Changed { change: Applied::Counted(i64::MAX.into()), by: "n1" };
     assert_eq!(member.poll_event(), Some(counted));
     assert!(matches!(member.poll_event(), Some(Event::Changed { change: Applied::Other(_), by: "n1" })));
@@ -352,6 +375,7 @@ fn an_entry_too_large_to_forward_is_rejected_from_a_peer() {
         let member = alone.node.member().expect("the node is initialized");
         (member.store().own.best().len(), member.stats().refused_unreadable)
     };
+
     assert_eq!(arrive(1, &"x".repeat(25)), (0, 1), "a string over the limit should be refused");
     assert_eq!(arrive(1, &"x".repeat(24)), (1, 1));
 }
@@ -360,26 +384,32 @@ fn an_entry_too_large_to_forward_is_rejected_from_a_peer() {
 fn a_custom_table_is_recovered_and_validates_before_writing() {
     let now = Now::monotonic_ms(0);
     let mut disk: Vec<Vec<u8>> = Vec::new();
-    for life in 1..4 {
-        let config = Config { incarnation: life, durable: true, ..Config::default() };
+    for incarnation in 1..4 {
+        let config = Config { incarnation, durable: true, ..Config::default() };
         let mut node = Node::<Own<Heap>>::new(config).expect("the configuration is valid");
         let mut recovery = node.recover("n1", ["n1"]).expect("the member list is valid");
         for (at, batch) in disk.iter().enumerate() {
             recovery.read(at as u64 + 1, batch).expect("the node can read its own log");
         }
         recovery.finish(now).expect("the log is complete");
+
         let member = node.member_mut().expect("the node has joined");
         let names: Vec<String> = (0..NAMES_MAX).map(|at| format!("name {at}")).collect();
         for name in &names {
-            member.update(now, Scores::<Own<Heap>>::change(name, life as i64)).expect("the table has capacity");
+            member.update(now, Scores::<Own<Heap>>::change(name, incarnation as i64)).expect("the table has capacity");
         }
         let further = member.update(now, Scores::<Own<Heap>>::change("one more", 1));
         assert_eq!(further, Err(UpdateError::Full(FULL)));
+
         let mut bytes = Vec::new();
         while let Some(batch) = member.poll_persist(now, &mut bytes).expect("a `Vec` is never full") {
-            disk.push(std::mem::take(&mut bytes));
+            disk.push(bytes.clone());
+            bytes.clear();
             member.handle_persisted(now, batch.number);
         }
-        assert_eq!(member.store().own.best(), names.iter().map(|name| (&**name, life as i64)).collect::<Vec<_>>());
+        assert_eq!(
+            member.store().own.best(),
+            names.iter().map(|name| (&**name, incarnation as i64)).collect::<Vec<_>>()
+        );
     }
 }

@@ -199,11 +199,6 @@ impl Sim {
         self.start_with(at, options);
     }
 
-    /// Partitions the two sides, or only the direction from the first to the second.
-    pub(crate) fn cut(&mut self, side: &[usize], one_way: bool) {
-        if one_way { self.mute(side) } else { self.partition(side) }
-    }
-
     /// Partitions `side` from the other nodes. With the given chance, only the messages from `side` are blocked.
     pub(crate) fn partition_or_mute(&mut self, side: &[usize], rng: &mut Rng, mute_per_mille: u64) {
         if rng.chance(mute_per_mille) { self.mute(side) } else { self.partition(side) }
