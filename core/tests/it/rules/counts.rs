@@ -10,8 +10,10 @@ fn counts(one: &mut One, line: &str) -> Vec<(String, u64)> {
     let before = counters(one);
     let _ = one.with(|node, now| node.handle_line(now, line.as_bytes()));
     let after = counters(one);
+
     // A reply is polled before the next line.
     one.run_for_ms(0);
+
     let number = |json: &Json, name: &str| json[name].as_u64().unwrap();
     let names = before.as_object().unwrap().keys().filter(|name| !["lines", "rows", "settled"].contains(&&***name));
     let moved = names.map(|name| (name.clone(), number(&after, name).wrapping_sub(number(&before, name))));
@@ -51,12 +53,14 @@ fn each_peer_line_is_counted_by_kind() {
         (peer(r#""inc":1,"digest":{"n1@1":90}"#), &["impostors"]),
         (peer(r#""inc":0,"digest":{}"#), &["old_sessions"]),
     ];
+
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     for (line, counted) in cases {
         let of_peer = line.contains(r#""src":"n2""#).then_some("gossip_messages_received");
         let mut expected: Vec<(String, u64)> =
             counted.iter().copied().chain(of_peer).map(|name| (name.to_owned(), 1)).collect();
         expected.sort();
+
         let mut moved = counts(&mut one, &line);
         // Timers may run as well.
         moved.retain(|(name, _)| !["gossip_rounds", "sessions_taken"].contains(&&**name));
@@ -64,6 +68,7 @@ fn each_peer_line_is_counted_by_kind() {
         moved.sort();
         assert_eq!(moved, expected, "{line}");
     }
+
     assert_eq!(one.node().stats().sessions_taken, 1, "only the impostor should cause a new incarnation");
 }
 
@@ -74,7 +79,8 @@ fn a_message_rejected_by_the_sink_is_counted_and_dropped() {
         node.update(now, Change::Broadcast(Value::Int(7))).unwrap();
         node.handle_timeout(now);
         assert_eq!(node.poll_transmit(now, &mut Full), Err(SinkFull));
-        assert_eq!((node.stats().sink_full, node.stats().gossip_messages_sent), (1, 1));
+        assert_eq!(node.stats().sink_full, 1);
+        assert_eq!(node.stats().gossip_messages_sent, 1);
         assert_eq!(node.poll_transmit(now, &mut Full), Ok(None));
         assert_eq!(node.stats().sink_full, 1);
     });
@@ -101,7 +107,8 @@ fn impossible_incarnations_are_counted_in_every_field() {
         let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
         one.set_wall(WALL_US);
         one.receive("n2", &body);
-        assert_eq!((one.node().stats().refused_sessions, one.incarnation()), (1, 1), "{body}");
+        assert_eq!(one.node().stats().refused_sessions, 1, "{body}");
+        assert_eq!(one.incarnation(), 1, "{body}");
     }
 }
 
@@ -110,6 +117,7 @@ fn a_repair_is_counted_when_it_starts() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.ask(r#""type":"add","delta":1"#);
     let vector = one.sum()[..16].to_owned();
+
     let counted = [1, 2, 3].map(|number| {
         one.receive("n2", &format!(r#""inc":1,"sum":"{vector}0000000000000000","msg_id":{number}"#));
         one.node().stats().repairs

@@ -21,6 +21,7 @@ fn a_rejoined_member_is_notified_of_its_membership() {
         let mut one = named(strategy);
         receive_all(&mut one, "n2");
         one.run_for_ms(100);
+
         let before = one.sent_to("n2").len();
         one.ask(r#""type":"join","node_id":"n2""#);
         let sent = one.sent_to("n2").split_off(before);
@@ -34,11 +35,13 @@ fn a_responsive_member_gets_values_despite_messages_in_flight() {
         let mut one = named(strategy);
         receive_all(&mut one, "n2");
         receive_all(&mut one, "n3");
+
         let before = one.sent_to("n2").len();
         for value in 0..6 {
             one.update(Change::Broadcast(Value::Int(7_000 + value)));
             one.run_for_ms(250);
         }
+
         let sent = one.sent_to("n2").split_off(before);
         let has_value = |sent: &Sent| sent.data().is_empty() || sent.data().contains(",700");
         assert!(sent.len() > 2 && sent.iter().all(has_value), "{strategy:?}: {sent:?}");
@@ -53,10 +56,12 @@ fn a_non_member_gets_a_notice_and_no_rows() {
         receive_all(&mut one, "n3");
         one.ask(r#""type":"remove","node_id":"n3""#);
         one.run_for_ms(1_000);
+
         let before = one.sent_to("n3").len();
         let line = r#"{"src":"n3","dest":"n1","body":{"type":"gossip","inc":1,"digest":{"n3@1":1}}}"#;
         one.with(|node, now| assert_eq!(node.handle_line(now, line.as_bytes()), Err(Rejected::Stranger)));
         one.run_for_ms(1_000);
+
         let sent = one.sent_to("n3").split_off(before);
         assert!(
             !sent.is_empty() && sent.iter().all(|sent| sent.data().contains(r#"["@","n3","#)),

@@ -10,15 +10,19 @@ fn overflow_is_sent_immediately_and_then_on_request() {
         let mut one = with_small_messages(strategy, &["n1", "n2"], 400);
         broadcast(&mut one, 1_000);
         one.run_for_ms(60_000);
-        let (mut held, mut questions) = (0, 0);
+
+        let mut held = 0;
+        let mut questions = 0;
         while held < 1_000 {
             one.run_for_ms(1_000);
+
             let before = one.sent.len();
             // All messages are acknowledged, so nothing is retransmitted.
             let echoed = one.sent.last().map_or(0, |sent| sent.body["ord"].as_u64().unwrap_or(0));
             let shown = format!(r#""sum":"{NOTHING}","digest":{{"n1@1":{held}}}"#);
             let control = format!(r#""ord":{},"echoed":[{echoed},1,0],"relay":"n1""#, questions + 1);
             one.receive("n2", &format!(r#""inc":1,{control},{shown},"want":2"#));
+
             // A timer may have run just before.
             let is_earlier = |sent: &&Sent| covered(sent, "n1@1").first().is_none_or(|(from, _)| *from < held);
             let answers: Vec<Sent> = one.sent[before..].iter().skip_while(is_earlier).cloned().collect();
@@ -28,6 +32,7 @@ fn overflow_is_sent_immediately_and_then_on_request() {
                 assert!(from == held && to > from, "{strategy:?}: the reply should continue from {held}: {answer:?}");
                 held = to;
             }
+
             let last = &answers
                 .last()
                 .unwrap_or_else(|| panic!("{strategy:?}: request {questions} from {held} should be answered"))
@@ -42,6 +47,7 @@ fn overflow_is_sent_immediately_and_then_on_request() {
             assert!(complete || answers.len() == BURST, "{strategy:?}: {} messages from {first}", answers.len());
             questions += 1;
         }
+
         assert!((3..20).contains(&questions), "{questions}");
     }
 }
@@ -51,13 +57,18 @@ fn a_burst_is_followed_by_single_messages() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2"], 400);
     broadcast(&mut one, 1_000);
     one.run_for_ms(60_000);
+
     let before = one.sent.len();
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":0}},"want":2"#));
     assert!(one.sent.len() >= before + BURST);
+
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":0}}"#));
     let before = one.sent.len();
-    (2_000..2_300).for_each(|value| one.update(Change::Broadcast(Value::Int(value * 1_000_003))));
+    for value in 2_000..2_300 {
+        one.update(Change::Broadcast(Value::Int(value * 1_000_003)));
+    }
     one.run_for_ms(250);
+
     let pushes: Vec<_> = one.sent[before..].iter().flat_map(|sent| covered(sent, "n1@1")).collect();
     // The first message has the first value, and the second one has as many of the others as fit.
     assert!(matches!(pushes[..], [(1_000, 1_001), (1_001, 1_002..1_300)]), "{pushes:?}");
@@ -68,6 +79,7 @@ fn consecutive_messages_share_a_window() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2"], 20_000);
     broadcast(&mut one, 30_000);
     one.run_for_ms(60_000);
+
     one.sent.clear();
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
     assert!(one.sent.len() > 2, "the reply should span more than two messages");
@@ -79,6 +91,7 @@ fn a_truncated_message_carries_the_stronger_request() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2"], 400);
     broadcast(&mut one, 1_000);
     one.run_for_ms(10_000);
+
     let before = one.sent.len();
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n2@1":5}},"want":1"#));
     assert_eq!(one.sent[before..].last().unwrap().body["want"], 2, "n1 should request the changes it is missing");
@@ -90,11 +103,13 @@ fn a_stalled_row_does_not_block_other_rows() {
     one.receive("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,7]]"#);
     broadcast(&mut one, 2_000);
     one.run_for_ms(10_000);
+
     let before = one.sent.len();
     for _ in 0..20 {
         one.run_for_ms(4_000);
         one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
     }
+
     let sent: Vec<Sent> = one.sent[before..].iter().filter(|sent| sent.to == "n2").cloned().collect();
     assert_eq!(rows_with_data(&sent), BTreeSet::from(["n1@1", "n3@1"].map(str::to_owned)));
 }
@@ -105,21 +120,25 @@ fn a_truncated_digest_lists_every_row_in_turn() {
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     let rows = ids.iter().map(|id| format!("{id}@1"));
     let all: BTreeSet<String> = rows.chain(["n21@2", "n22@2", "n23@2"].map(str::to_owned)).collect();
+
     for shows_all in [false, true] {
         let mut one = with_small_messages(Strategy::Rumor, &ids, 0);
         broadcast(&mut one, 1);
         for row in all.iter().filter(|row| *row != "n10@1") {
-            let (id, life) = row.split_once('@').unwrap();
-            one.receive(id, &format!(r#""inc":{life},"digest":{{"{row}":1}},"data":[["{row}",0,7]]"#));
+            let (id, epoch) = row.split_once('@').unwrap();
+            one.receive(id, &format!(r#""inc":{epoch},"digest":{{"{row}":1}},"data":[["{row}",0,7]]"#));
         }
+
         let shown: Vec<String> = all.iter().map(|row| format!(r#""{row}":1"#)).collect();
         let shown = if shows_all { shown.join(",") } else { String::new() };
         one.run_for_ms(10_000);
         one.sent.clear();
+
         for _ in 0..80 {
             one.run_for_ms(2_000);
             one.receive("n15", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{{shown}}},"want":1"#));
         }
+
         let sent = one.sent_to("n15");
         assert_eq!(keys(&sent, "digest"), all, "the peer shows all: {shows_all}");
         for sent in sent {
@@ -141,6 +160,7 @@ fn a_truncated_incarnation_list_resumes_with_the_rest() {
         for id in &ids[2..] {
             one.receive(id, r#""inc":1,"digest":{}"#);
         }
+
         let other = view(&[("n11", 1)]);
         one.sent.clear();
         for ord in 1..=60 {
@@ -152,6 +172,7 @@ fn a_truncated_incarnation_list_resumes_with_the_rest() {
                 ),
             );
         }
+
         let named = keys(&one.sent_to("n11"), "lives");
         let expected: BTreeSet<String> = ids[2..].iter().map(|id| (*id).to_owned()).collect();
         assert_eq!(named, expected, "{strategy:?}");
@@ -166,30 +187,34 @@ fn a_relay_sends_remaining_incarnations_unprompted() {
     for id in &ids[2..] {
         one.receive(id, r#""inc":1,"digest":{}"#);
     }
+
     for ord in 1..=450 {
         one.run_for_ms(200);
         // n11 acknowledges without reporting a view.
         let echoed = one.sent_to("n11").last().map_or(0, |sent| sent.body["ord"].as_u64().unwrap());
         one.receive("n11", &format!(r#""inc":1,"ord":{ord},"echoed":[{echoed},1,0],"relay":"n10","digest":{{}}"#));
     }
+
     let expected: BTreeSet<String> = ids[2..].iter().map(|id| (*id).to_owned()).collect();
     assert_eq!(keys(&one.sent_to("n11"), "lives"), expected);
 }
 
 #[test]
 fn a_partial_incarnation_list_does_not_count_as_the_view() {
-    for (nodes, above_least, told) in [(4, 400, true), (40, 0, false)] {
+    for (nodes, above_least, is_complete) in [(4, 400, true), (40, 0, false)] {
         let ids = names(nodes);
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
         let mut one = with_small_messages(Strategy::Relay, &ids, above_least);
         for id in &ids[2..] {
             one.receive(id, r#""inc":1,"digest":{}"#);
         }
+
         one.receive("n11", r#""inc":1,"ord":1,"relay":"n10","digest":{},"want":1"#);
         one.run_for_ms(600);
         assert!(one.sent_to("n11").last().unwrap().body.get("lives").is_some());
+
         let n11 = one.node().replica().causality.members.find("n11").unwrap();
-        assert_eq!(one.node().gossip().needs_view(n11), !told, "{nodes} nodes");
+        assert_eq!(one.node().gossip().needs_view(n11), !is_complete, "{nodes} nodes");
     }
 }
 
@@ -201,6 +226,7 @@ fn a_truncated_repair_resumes_where_it_stopped() {
     broadcast(&mut one, 2_000);
     one.run_for_ms(10_000);
     one.sent.clear();
+
     let vector = one.sum()[..16].to_owned();
     for _ in 0..30 {
         one.run_for_ms(4_000);
@@ -209,30 +235,35 @@ fn a_truncated_repair_resumes_where_it_stopped() {
             &format!(r#""inc":1,"sum":"{vector}0000000000000000","digest":{{"n1@1":2000,"n3@1":1}},"want":1"#),
         );
     }
+
     assert!(one.sent_to("n2").iter().any(|sent| sent.data().contains(r#"["p",6]"#)));
 }
 
 // Message contents.
 
 /// Node n0, which knows 30 past epochs of n2 and has listed all of them to n1.
-fn with_past_lives() -> One {
+fn with_past_epochs() -> One {
     let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
-    for life in 1..=31 {
-        one.receive("n2", &format!(r#""inc":{life},"digest":{{"n2@{life}":1}},"data":[["n2@{life}",0,{life}]]"#));
+    for epoch in 1..=31 {
+        one.receive("n2", &format!(r#""inc":{epoch},"digest":{{"n2@{epoch}":1}},"data":[["n2@{epoch}",0,{epoch}]]"#));
     }
+
     one.receive("n1", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":1"#));
     assert_eq!(keys(&one.sent_to("n1"), "digest").len(), 31);
     one
 }
 
-fn all_lives() -> String {
-    (1..=31).map(|life| format!(r#""n2@{life}":1"#)).collect::<Vec<_>>().join(",")
+/// The digest entries of all 31 epochs of n2.
+fn all_epochs() -> String {
+    (1..=31).map(|epoch| format!(r#""n2@{epoch}":1"#)).collect::<Vec<_>>().join(",")
 }
 
 #[test]
 fn past_epoch_rows_are_listed_a_few_at_a_time() {
-    let mut one = with_past_lives();
-    let (all, sum) = (all_lives(), one.sum());
+    let mut one = with_past_epochs();
+    let all = all_epochs();
+    let sum = one.sum();
+
     for at in 0..16 {
         if at == 4 {
             one.sent.clear();
@@ -241,6 +272,7 @@ fn past_epoch_rows_are_listed_a_few_at_a_time() {
         // An equal state in another view.
         one.receive("n1", &format!(r#""inc":1,"sum":"{sum}","agree":"{at:016}","digest":{{{all}}},"want":1"#));
     }
+
     // The rows of current epochs, and a few others.
     let listed: Vec<_> = one.sent_to("n1").into_iter().map(|sent| keys(&[sent], "digest")).collect();
     assert!(listed.iter().all(|rows| rows.len() <= 5), "{listed:?}");
@@ -249,13 +281,13 @@ fn past_epoch_rows_are_listed_a_few_at_a_time() {
 
 #[test]
 fn a_duplicate_entry_makes_its_row_be_listed_again() {
-    let mut one = with_past_lives();
-    let shown = format!(r#""inc":1,"sum":"{}","agree":"{:016}","digest":{{{}}},"want":1"#, one.sum(), 0, all_lives());
-    for life in (3..30).rev() {
+    let mut one = with_past_epochs();
+    let shown = format!(r#""inc":1,"sum":"{}","agree":"{:016}","digest":{{{}}},"want":1"#, one.sum(), 0, all_epochs());
+    for epoch in (3..30).rev() {
         one.receive("n1", &shown);
         let before = one.sent.len();
-        let row = format!("n2@{life}");
-        one.receive("n1", &format!(r#"{shown},"data":[["{row}",0,{life}]]"#));
+        let row = format!("n2@{epoch}");
+        one.receive("n1", &format!(r#"{shown},"data":[["{row}",0,{epoch}]]"#));
         assert!(keys(&one.sent[before..], "digest").contains(&row), "{row}: {:?}", &one.sent[before..]);
     }
 }
@@ -278,21 +310,36 @@ fn entries_without_a_request_are_forwarded_even_if_partial() {
 
 #[test]
 fn an_unexplained_vector_mismatch_lists_all_rows() {
-    let all = all_lives();
+    #[derive(Debug, PartialEq)]
+    enum Digest {
+        Equal,
+        Other,
+    }
+
+    let all = all_epochs();
     let less = all.replacen(r#""n2@1":1,"#, "", 1);
     let more = format!(r#"{all},"n0@1":0,"n1@1":1"#);
-    for (shown, equal, listed) in
-        [(&all, false, true), (&all, true, false), (&less, false, false), (&more, false, false)]
+
+    // Only a peer that reports the same rows, and still another digest, leaves the mismatch unexplained.
+    for (shown, digest) in
+        [(&all, Digest::Other), (&all, Digest::Equal), (&less, Digest::Other), (&more, Digest::Other)]
     {
-        let mut one = with_past_lives();
-        let sum = if equal { one.sum() } else { NOTHING.to_owned() };
+        let is_unexplained = *shown == all && digest == Digest::Other;
+        let mut one = with_past_epochs();
+        let sum = if digest == Digest::Equal { one.sum() } else { NOTHING.to_owned() };
+
         // The first digest to a peer lists all rows in any case.
         one.receive("n1", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":1"#));
         one.run_for_ms(1_000);
         one.sent.clear();
+
         one.receive("n1", &format!(r#""inc":1,"sum":"{sum}","agree":"{:016}","digest":{{{shown}}},"want":1"#, 0));
         let rows = keys(&one.sent_to("n1"), "digest").len();
-        assert!(if listed { rows == 31 } else { rows <= 6 }, "{rows} rows: {shown} {equal}");
+        if is_unexplained {
+            assert_eq!(rows, 31, "{shown} {digest:?}");
+        } else {
+            assert!(rows <= 6, "{rows} rows: {shown} {digest:?}");
+        }
     }
 }
 
@@ -336,7 +383,9 @@ fn a_single_value_is_pushed_in_the_interoperable_format() {
     one.update(Change::Broadcast(Value::Int(4711)));
     one.run_for_ms(1);
     let pushed = &one.sent_to("n2")[0].body;
-    assert_eq!((&pushed["type"], &pushed["value"]), (&"gossip".into(), &4711.into()));
+    assert_eq!(pushed["type"], "gossip");
+    assert_eq!(pushed["value"], 4711);
+
     one.ask(r#""type":"add","delta":1"#);
     one.run_for_ms(1_000);
     let ticks = one.sent.iter().filter(|sent| sent.body["type"] == "replicate");
@@ -349,8 +398,10 @@ fn only_changes_superseded_by_another_node_become_skips() {
     one.ask(r#""type":"write","key":"k","value":1"#);
     one.receive("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,["w","k",2,9000000000000000]]]"#);
     one.run_for_ms(3_000);
+
     one.sent.clear();
     one.receive("n3", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
+
     let answer = &one.sent_to("n3")[0];
     assert!(answer.data().contains(r#"["n1@1",0,[1]]"#) && !answer.data().contains("[0]"), "{answer:?}");
     assert!(answer.body.get("want").is_none(), "a complete reply should request nothing: {answer:?}");
@@ -377,20 +428,23 @@ fn a_push_inspects_few_peers_at_any_cluster_size() {
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     let (last, others) = ids[2..].split_last().unwrap();
     let mut one = joined(Strategy::Rumor, &ids);
+
     one.receive("n11", r#""inc":1,"digest":{},"data":[["n11@1",0,0]]"#);
     for id in others {
         one.receive(id, r#""inc":1,"digest":{"n11@1":1000}"#);
     }
     one.run_for_ms(1_000);
     one.sent.clear();
+
     for value in 1..241 {
         one.receive(last, r#""inc":1,"digest":{}"#);
         one.receive("n11", &format!(r#""inc":1,"digest":{{}},"data":[["n11@1",{value},{value}]]"#));
         one.run_for_ms(198);
     }
+
     // The push inspects 34 of 89 peers.
-    let told = one.sent_to(last).iter().filter(|sent| !sent.data().is_empty()).count();
-    assert!((60..124).contains(&told), "{told}");
+    let pushes = one.sent_to(last).iter().filter(|sent| !sent.data().is_empty()).count();
+    assert!((60..124).contains(&pushes), "{pushes}");
 }
 
 #[test]
@@ -398,13 +452,16 @@ fn rumor_reports_no_relay_and_drops_only_rumors() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.update(Change::Broadcast(Value::Int(7)));
     one.run_for_ms(2_000);
+
     let fields = ["ord", "echoed", "relay", "turn", "old", "full", "stable"];
     for sent in &one.sent {
         assert!(fields.iter().all(|field| sent.body.get(field).is_none()), "{:?}", sent.body);
     }
+
     for strategy in Strategy::ALL {
         assert_eq!(one.ask(&format!(r#""type":"configure","strategy":"{}""#, strategy.name()))["type"], "configure_ok");
-        assert_eq!((one.node().config().strategy, one.node().stats().rumors_forgotten), (strategy, 0));
+        assert_eq!(one.node().config().strategy, strategy);
+        assert_eq!(one.node().stats().rumors_forgotten, 0);
     }
 }
 
@@ -415,6 +472,7 @@ fn a_stale_incarnation_is_sent_all_incarnations() {
     let all = view(&[("n0", 1), ("n1", 9), ("n2", 4)]);
     one.receive("n1", &format!(r#""inc":9,"agree":"{all}""#));
     one.receive("n1", &format!(r#""inc":9,"agree":"{all}""#));
+
     one.receive("n1", r#""inc":5,"digest":{}"#);
     let lives = one.sent_to("n1").last().unwrap().body["lives"].clone();
     assert_eq!(lives, serde_json::json!({"n1": 9, "n2": 4}));
@@ -427,8 +485,11 @@ fn a_truncated_notice_of_a_stale_incarnation_is_sent_once() {
         let ids = names(60);
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
         let mut one = with_small_messages(strategy, &ids, 0);
-        ids[1..].iter().for_each(|id| one.receive(id, r#""inc":9,"digest":{}"#));
+        for id in ids[1..].iter() {
+            one.receive(id, r#""inc":9,"digest":{}"#);
+        }
         let request = format!(r#""inc":9,"sum":"{NOTHING}","agree":"{}","digest":{{}},"want":1"#, one.view());
+
         let mut lives_after = |body: &str| {
             one.run_for_ms(1_000);
             one.sent.clear();
@@ -437,6 +498,7 @@ fn a_truncated_notice_of_a_stale_incarnation_is_sent_once() {
             assert!(!one.sent_to("n11").is_empty(), "{strategy:?}: no answer to {body}");
             keys(&one.sent_to("n11"), "lives")
         };
+
         assert_eq!(lives_after(&request), BTreeSet::new(), "{strategy:?}");
         assert!(lives_after(r#""inc":5,"digest":{}"#).contains("n11"), "{strategy:?}");
         assert_eq!(lives_after(&request), BTreeSet::new(), "{strategy:?}");
@@ -448,6 +510,7 @@ fn a_truncated_push_resumes_in_the_next_message() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2"], 400);
     broadcast(&mut one, 300);
     one.run_for_ms(210);
+
     let mut held = 0;
     for sent in one.sent_to("n2") {
         let [(from, to)] = covered(&sent, "n1@1")[..] else { panic!("{sent:?}") };
@@ -461,9 +524,11 @@ fn a_truncated_push_resumes_in_the_next_message() {
 fn a_peer_gets_only_the_missing_part_of_a_queued_rumor() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     broadcast(&mut one, 10);
+
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":4}}"#));
     one.sent.clear();
     one.run_for_ms(250);
+
     let pushed: Vec<_> = one.sent.iter().flat_map(|sent| covered(sent, "n1@1")).collect();
     assert!(pushed.iter().all(|part| *part == (4, 10)) && !pushed.is_empty(), "{pushed:?}");
 }
@@ -473,14 +538,17 @@ fn a_rumor_is_not_duplicated_in_the_same_message() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     broadcast(&mut one, 5);
     one.run_for_ms(2_000);
+
     let digest = format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":2}}"#);
     one.receive("n2", &digest);
     one.run_for_ms(2_000);
     // A silent peer would get no push.
     one.receive("n2", &digest);
     one.sent.clear();
+
     one.update(Change::Broadcast(Value::Int(6)));
     one.run_for_ms(1);
+
     let mut pushed: Vec<_> = one.sent.iter().flat_map(|sent| covered(sent, "n1@1")).collect();
     pushed.sort_unstable();
     assert_eq!(pushed, [(2, 5), (5, 6)]);
@@ -491,14 +559,16 @@ fn a_push_does_not_include_an_unrequested_bulk_transfer() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     broadcast(&mut one, 3_000);
     one.run_for_ms(60_000);
+
     one.sent.clear();
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}}"#));
     one.update(Change::Broadcast(Value::Int(6)));
     // Five intervals and the most jitter.
     one.run_for_ms(1_250);
     assert!(one.sent.len() > 1, "digests should follow the push");
-    let handed: Vec<_> = one.sent.iter().flat_map(|sent| covered(sent, "n1@1")).collect();
-    assert_eq!(handed, [(3_000, 3_001)]);
+
+    let sent: Vec<_> = one.sent.iter().flat_map(|sent| covered(sent, "n1@1")).collect();
+    assert_eq!(sent, [(3_000, 3_001)]);
 }
 
 #[test]
@@ -506,6 +576,7 @@ fn entries_beyond_a_gap_are_sent_from_their_first_dot() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.receive("n3", r#""inc":1,"digest":{"n3@1":4},"data":[["n3@1",2,33,34]]"#);
     one.run_for_ms(3_000);
+
     one.sent.clear();
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
     let sent: Vec<_> = one.sent_to("n2").iter().flat_map(|sent| covered(sent, "n3@1")).collect();
@@ -517,7 +588,9 @@ fn a_truncated_repair_resumes_beyond_the_frontier() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2", "n3"], 400);
     let values: Vec<String> = (1..=2_000).map(|value| (value * 1_000_003_u64).to_string()).collect();
     one.receive("n3", &format!(r#""inc":1,"digest":{{}},"data":[["n3@1",9,{}]]"#, values.join(",")));
-    assert_eq!((one.frontier("n3", 1), one.values()), (0, 2_000));
+    assert_eq!(one.frontier("n3", 1), 0);
+    assert_eq!(one.values(), 2_000);
+
     one.run_for_ms(10_000);
     one.sent.clear();
     let vector = one.sum()[..16].to_owned();
@@ -525,6 +598,7 @@ fn a_truncated_repair_resumes_beyond_the_frontier() {
         one.run_for_ms(4_000);
         one.receive("n2", &format!(r#""inc":1,"sum":"{vector}0000000000000000","digest":{{}},"want":1"#));
     }
+
     assert!(one.sent_to("n2").iter().any(|sent| sent.data().contains(&values[1_999])));
 }
 
@@ -533,11 +607,13 @@ fn agreeing_members_are_listed_or_abbreviated_as_all() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.receive("n3", r#""inc":1"#);
     one.receive("n2", r#""inc":1"#);
+
     let agrees = |one: &mut One, peer: &str| {
         let shown = format!(r#""inc":1,"sum":"{}","agree":"{}","want":1"#, one.sum(), one.view());
         one.receive(peer, &shown);
         one.sent_to(peer).last().unwrap().body["agree"].as_str().unwrap()[16..].to_owned()
     };
+
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","want":1"#));
     one.ask(r#""type":"add","delta":1"#);
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","want":1"#));
@@ -546,7 +622,9 @@ fn agreeing_members_are_listed_or_abbreviated_as_all() {
         16,
         "no member should be listed"
     );
-    assert_eq!([agrees(&mut one, "n2"), agrees(&mut one, "n3")], [":3", ":all"]);
+
+    assert_eq!(agrees(&mut one, "n2"), ":3");
+    assert_eq!(agrees(&mut one, "n3"), ":all");
 }
 
 // Acknowledgements.
@@ -557,12 +635,16 @@ fn a_change_has_arrived_once_every_peer_has_reported_it() {
     one.receive("n2", r#""inc":1"#);
     one.receive("n3", r#""inc":1"#);
     one.ask(r#""type":"add","delta":1"#);
+
     // n2 reports an equal state. After the next change, n3 reports that it has the first change.
     one.receive("n2", &format!(r#""inc":1,"sum":"{}","agree":"{}","digest":{{}}"#, one.sum(), one.view()));
     one.ask(r#""type":"broadcast","message":1"#);
     one.run_for_ms(100);
+
     let so_far = |one: &mut One| one.ask(r#""type":"gossip_status""#)["convergence_ms"].as_u64().unwrap();
-    assert!(so_far(&mut one) < so_far(&mut one), "convergence_ms should still be growing");
+    let [earlier, later] = [so_far(&mut one), so_far(&mut one)];
+    assert!(earlier < later, "convergence_ms should still be growing");
+
     one.receive("n3", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":1}}"#));
     let took = so_far(&mut one);
     one.run_for_ms(100);
@@ -576,6 +658,7 @@ fn an_echo_of_an_earlier_incarnation_acknowledges_nothing() {
         one.join("n1", &["n1", "n2"]);
         one.receive("n2", r#""inc":3,"ord":1,"relay":"n1","digest":{}"#);
         one.run_for_ms(1_000);
+
         one.ask(r#""type":"broadcast","message":1"#);
         one.run_for_ms(10);
         let ord = one.sent_to("n2").last().unwrap().body["ord"].as_u64().unwrap();
@@ -583,6 +666,7 @@ fn an_echo_of_an_earlier_incarnation_acknowledges_nothing() {
             "n2",
             &format!(r#""inc":3,"ord":2,"echoed":[{ord},{incarnation},0],"relay":"n1","digest":{{"n1@5":1}}"#),
         );
+
         one.sent.clear();
         one.run_for_ms(2_300);
         assert_eq!(one.sent_to("n2").iter().any(|sent| sent.body["want"] == 1), asked, "{incarnation}: {:?}", one.sent);
@@ -608,6 +692,7 @@ fn an_empty_old_field_marks_a_random_digest() {
         let echoed = one.sent_to("n2").last().map_or(0, |sent| sent.body["ord"].as_u64().unwrap());
         one.receive("n2", &format!(r#""inc":1,"ord":{ord},"echoed":[{echoed},1,0],"relay":"n0""#));
     }
+
     let random: Vec<&Sent> = one.sent.iter().filter(|sent| sent.body.get("old").is_some()).collect();
     assert!(random.len() > 2, "{}", random.len());
     assert!(random.iter().all(|sent| sent.body["old"] == serde_json::json!({})), "{:?}", random[0].body);
@@ -619,6 +704,7 @@ fn the_old_field_of_earlier_versions_is_ignored() {
         let mut one = joined(Strategy::Relay, &["n1", "n0", "n2", "n3"]);
         one.receive("n0", r#""inc":1,"ord":1,"relay":"n0","digest":{"n3@1":1},"data":[["n3@1",0,7]]"#);
         one.run_for_ms(20);
+
         one.sent.clear();
         one.receive(
             "n2",

@@ -1,7 +1,7 @@
 //! Protocol rules that are observable in the messages of a single node, whose peers are scripted lines. The tests are
 //! in `rules/`; this file has their shared helpers.
 //!
-//! Scheduler decisions are tested next to the scheduler, and regression tests are in `faults.rs`.
+//! Scheduler decisions are tested next to the scheduler, and the handling of faults in `faults/`.
 
 mod counts;
 mod inputs;
@@ -18,6 +18,7 @@ use serde_json::Value as Json;
 
 use crate::support::one::{One, Sent, config, view};
 
+/// The digest of an empty state.
 const NOTHING: &str = "00000000000000000000000000000000";
 /// The maximum number of messages in a burst.
 const BURST: usize = 6;
@@ -39,14 +40,19 @@ fn with_small_messages(strategy: Strategy, ids: &[&str], above_least: usize) -> 
     one
 }
 
+/// Ids of equal length, from `n10` on.
 fn names(count: usize) -> Vec<String> {
     (10..10 + count).map(|at| format!("n{at}")).collect()
 }
 
+/// Adds `count` large values.
 fn broadcast(one: &mut One, count: i64) {
-    (1..=count).for_each(|value| one.update(Change::Broadcast(Value::Int(value * 1_000_003))));
+    for value in 1..=count {
+        one.update(Change::Broadcast(Value::Int(value * 1_000_003)));
+    }
 }
 
+/// The keys of an object field, over all messages.
 fn keys(sent: &[Sent], field: &str) -> BTreeSet<String> {
     let objects = sent.iter().filter_map(|sent| sent.body[field].as_object());
     objects.flat_map(|object| object.keys().cloned()).collect()

@@ -16,14 +16,17 @@ fn a_message_from_the_own_name_is_treated_as_a_strangers() {
 fn a_peer_that_overclaims_a_row_still_gets_later_entries() {
     for strategy in Strategy::ALL {
         let mut one = joined(strategy, &["n1", "n2"]);
+
         // The first claim causes an immediate bump, so the next bump comes a second later.
         one.receive("n2", r#""inc":1,"ord":1,"relay":"n1","digest":{"n1@1":50}"#);
         assert_eq!(one.incarnation(), 2);
+
         one.receive("n2", r#""inc":1,"ord":2,"relay":"n1","digest":{"n1@2":50}"#);
         one.run_for_ms(100);
         one.ask(r#""type":"broadcast","message":7"#);
         one.run_for_ms(700);
-        assert_eq!((one.incarnation(), one.frontier("n1", 2)), (2, 1), "the next incarnation should not be taken yet");
+        assert_eq!(one.incarnation(), 2, "the next incarnation should not be taken yet");
+        assert_eq!(one.frontier("n1", 2), 1);
         assert!(one.sent_to("n2").iter().any(|sent| sent.data().contains("7")), "{strategy:?}: {:?}", one.sent);
     }
 }
@@ -50,9 +53,11 @@ fn sent_to_the_new_incarnation(one: &mut One) -> String {
 fn a_stale_digest_implies_nothing_about_the_new_incarnation() {
     for strategy in Strategy::ALL {
         let mut one = beside_a_new_incarnation(strategy);
+
         // A skip makes the node search the digest.
         one.receive("n1", r#""inc":5,"digest":{"n0@1":1,"n1@5":3},"data":[["n1@5",0,[3]]]"#);
         assert_eq!(one.frontier("n1", 5), 3);
+
         let sent = sent_to_the_new_incarnation(&mut one);
         assert!(sent.contains("4711"), "{strategy:?}: {sent}");
     }
@@ -87,9 +92,11 @@ fn an_impossible_incarnation_is_rejected_for_any_node() {
         let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
         one.set_wall(WALL_US);
         one.receive("n1", &format!(r#""inc":1,"lives":{{"n2":{}}}"#, WALL_US + ahead_us));
+
         let expected = view(&[("n0", 1), ("n1", 1), ("n2", WALL_US + ahead_us)]);
         assert_eq!(one.view() == expected, taken, "{ahead_us}");
         assert_eq!(one.node().stats().refused_sessions, u64::from(!taken));
+
         // Incarnations that are boot counts are below any clock.
         one.receive("n1", r#""inc":2"#);
         assert_eq!(one.node().stats().refused_sessions, u64::from(!taken));
@@ -102,6 +109,7 @@ fn a_peer_is_assumed_to_have_the_own_changes_it_sends() {
         let mut one = joined(strategy, &["n0", "n1", "n2"]);
         one.receive("n1", r#""inc":1,"ord":1,"relay":"n0","data":[["n1@1",0,4711]]"#);
         one.run_for_ms(5_000);
+
         one.receive("n1", r#""inc":1,"ord":2,"relay":"n0","digest":{},"want":2"#);
         assert!(one.sent_to("n1").iter().all(|sent| !sent.data().contains("4711")), "{strategy:?}: {:?}", one.sent);
         assert!(one.sent_to("n2").iter().any(|sent| sent.data().contains("4711")), "{strategy:?}");
@@ -115,15 +123,19 @@ fn a_reordered_message_implies_nothing_about_its_sender() {
     let both = view(&[("n1", 1), ("n2", 1)]);
     one.receive("n2", &format!(r#""inc":1,"sum":"{}","agree":"{both}:3","msg_id":5"#, one.sum()));
     assert!(one.node().is_settled());
+
     let other = |number| format!(r#""inc":1,"sum":"{NOTHING}","agree":"{NOTHING:.16}","refuses":2,"msg_id":{number}"#);
     one.receive("n2", &other(4));
     assert!(one.node().is_settled(), "a reordered message should not unsettle the node");
     let gossip = one.node().gossip();
     let n2 = one.node().replica().causality.members.find("n2").unwrap();
     assert!(!gossip.is_missing_view(n2), "a reordered message should not mark n2 as missing the view");
+
     one.receive("n2", &other(6));
-    assert!(!one.node().is_settled() && one.node().gossip().is_missing_view(n2));
+    assert!(!one.node().is_settled());
+    assert!(one.node().gossip().is_missing_view(n2));
     assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11, "the write should fail while n2 refuses this row");
+
     one.receive("n2", r#""inc":1,"msg_id":5"#);
     assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11, "a reordered message should not lift the refusal");
 }
@@ -154,6 +166,7 @@ fn a_skip_is_trusted_up_to_the_reported_frontier() {
         let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
         one.receive("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,7]]"#);
         one.receive("n2", &format!(r#""inc":1,"digest":{{"n3@1":{before}}}"#));
+
         let digest = if now.is_empty() { String::new() } else { format!(r#""n3@1":{now}"#) };
         one.receive("n2", &format!(r#""inc":1,"digest":{{{digest}}},"data":[["n3@1",0,[5]]]"#));
         assert_eq!(one.frontier("n3", 1), frontier, "{before} {now}");
@@ -165,7 +178,8 @@ fn a_released_row_leaves_no_bound_for_its_successor() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     // Nothing in the first row is trusted, so the second row gets its index.
     one.receive("n2", r#""inc":1,"digest":{"n3@2":1},"data":[["n3@1",2,[1]],["n3@2",0,[1]]]"#);
-    assert_eq!((one.frontier("n3", 1), one.frontier("n3", 2)), (0, 1));
+    assert_eq!(one.frontier("n3", 1), 0);
+    assert_eq!(one.frontier("n3", 2), 1);
 }
 
 #[test]
@@ -173,12 +187,15 @@ fn the_maximum_incarnation_exhausts_a_name() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.receive("n2", r#""inc":7,"digest":{"n1@8":1}"#);
     let n2 = one.node().replica().causality.members.find("n2").unwrap();
-    assert_eq!((one.incarnation(), one.node().gossip().incarnation_of(n2)), (9, Some(7)));
+    assert_eq!(one.incarnation(), 9);
+    assert_eq!(one.node().gossip().incarnation_of(n2), Some(7));
     assert!(!one.node().is_name_used_up());
+
     one.run_for_ms(5_000);
     one.receive("n2", r#""inc":7,"lives":{"n1":9007199254740991}"#);
     one.run_for_ms(5_000);
-    assert!(one.node().is_name_used_up() && one.incarnation() == 9);
+    assert!(one.node().is_name_used_up());
+    assert!(one.incarnation() == 9);
 }
 
 // Refusals.
@@ -207,10 +224,12 @@ fn an_unreadable_entry_is_reported_for_a_minute() {
         let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
         broadcast(&mut one, 1);
         assert_eq!(reported_refusals(&mut one, "n1", 1), Json::Null);
+
         one.receive("n2", &format!(r#""inc":1,"digest":{{"n2@1":1}},"data":[["n2@1",0,{entry}]]"#));
         for _ in 0..50 {
             assert_eq!(reported_refusals(&mut one, "n1", 1), 1, "an empty message should not clear the report");
         }
+
         one.run_for_ms(15_000);
         assert_eq!(reported_refusals(&mut one, "n1", 1), Json::Null);
     }
@@ -218,11 +237,11 @@ fn an_unreadable_entry_is_reported_for_a_minute() {
 
 #[test]
 fn own_row_claims_are_ignored_and_refusals_reported() {
-    for (data, says) in [(r#"["n2@1",0,["p","n0@1",99]]"#, 1.into()), (r#"["n0@1",0,["p",99]]"#, Json::Null)] {
+    for (data, refuses) in [(r#"["n2@1",0,["p","n0@1",99]]"#, 1.into()), (r#"["n0@1",0,["p",99]]"#, Json::Null)] {
         let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
         one.ask(r#""type":"add","delta":5"#);
         one.receive("n2", &format!(r#""inc":1,"digest":{{"n2@1":1}},"data":[{data}]"#));
-        assert_eq!(reported_refusals(&mut one, "n1", 1), says, "{data}");
+        assert_eq!(reported_refusals(&mut one, "n1", 1), refuses, "{data}");
         assert_eq!(one.node().store().counter.value(), 5);
     }
 }
@@ -232,14 +251,17 @@ fn a_full_row_table_is_reported_especially_to_the_author() {
     let limits = Limits { rows: 6, ..Heap::LIMITS };
     let mut one = One::with_limits(config(1, Strategy::Rumor), limits, &[]);
     one.join("n0", &["n0", "n1", "n2"]);
+
     // One row is reserved for n2.
-    for life in 1..=4 {
-        one.receive("n1", &format!(r#""inc":{life},"digest":{{"n1@{life}":1}},"data":[["n1@{life}",0,{life}]]"#));
-        assert_eq!(reported_refusals(&mut one, "n1", life), Json::Null);
+    for epoch in 1..=4 {
+        one.receive("n1", &format!(r#""inc":{epoch},"digest":{{"n1@{epoch}":1}},"data":[["n1@{epoch}",0,{epoch}]]"#));
+        assert_eq!(reported_refusals(&mut one, "n1", epoch), Json::Null);
     }
+
     one.receive("n1", r#""inc":5,"digest":{"n1@5":1},"data":[["n1@5",0,5]]"#);
     assert_eq!(one.values(), 4);
-    assert_eq!([reported_refusals(&mut one, "n1", 5), reported_refusals(&mut one, "n2", 1)], [2, 1]);
+    assert_eq!(reported_refusals(&mut one, "n1", 5), 2);
+    assert_eq!(reported_refusals(&mut one, "n2", 1), 1);
 }
 
 #[test]
@@ -248,6 +270,7 @@ fn a_node_without_a_row_for_a_new_epoch_rejects_writes() {
     let mut one = One::with_limits(config(1, Strategy::Rumor), limits, &[]);
     one.join("n1", &["n1", "n2"]);
     assert_eq!(one.ask(r#""type":"add","delta":1"#)["type"], "add_ok");
+
     one.receive("n2", r#""inc":1,"lives":{"n1":9}"#);
     assert_eq!(one.incarnation(), 10);
     assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11);
