@@ -1,5 +1,6 @@
 //! A node includes only the components that its storage declares.
 
+use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Heap, Limits, Storage, Tiny};
 use rumormill_core::{
     Bound, Change, Config, ConfigError, JoinError, Member, Node, Now, Rejected, Strategy, Transmit, UpdateError, Value,
@@ -29,11 +30,7 @@ fn config() -> Config {
 }
 
 /// Delivers all pending messages from one node to the other. Returns their number.
-fn deliver<S: rumormill_core::data_type::Application, T: rumormill_core::data_type::Application>(
-    from: &mut Member<S>,
-    to: &mut Member<T>,
-    now: Now,
-) -> usize {
+fn deliver<S: Application, T: Application>(from: &mut Member<S>, to: &mut Member<T>, now: Now) -> usize {
     let mut line = Vec::new();
     let mut count = 0;
     while let Some(Transmit::Gossip(_)) = from.poll_transmit(now, &mut line).unwrap() {
@@ -44,17 +41,13 @@ fn deliver<S: rumormill_core::data_type::Application, T: rumormill_core::data_ty
     count
 }
 
-/// Lets two nodes gossip for `ms` milliseconds.
-fn speak<S: rumormill_core::data_type::Application, T: rumormill_core::data_type::Application>(
-    one: &mut Member<S>,
-    other: &mut Member<T>,
-    now: &mut Now,
-    ms: u64,
-) -> usize {
+/// Lets two nodes gossip for `ms` milliseconds. Returns the number of messages.
+fn speak<S: Application, T: Application>(one: &mut Member<S>, other: &mut Member<T>, now: &mut Now, ms: u64) -> usize {
     let end = now.at.plus_ms(ms);
     let mut count = 0;
     while now.at < end {
-        count += deliver(one, other, *now) + deliver(other, one, *now);
+        count += deliver(one, other, *now);
+        count += deliver(other, one, *now);
         now.at = now.at.plus_ms(10);
         one.handle_timeout(*now);
         other.handle_timeout(*now);
@@ -68,11 +61,16 @@ fn a_counter_only_node_converges_with_a_full_node() {
     let mut small = Member::<Counting>::join(config(), "a", ["a", "b"], now).unwrap();
     let mut whole = Member::<Tiny>::join(config(), "b", ["a", "b"], now).unwrap();
     assert!(4 * size_of_val(&small) < size_of_val(&whole), "{} bytes", size_of_val(&small));
+
     small.update(now, Change::Add(5)).unwrap();
     whole.update(now, Change::Add(-12)).unwrap();
     speak(&mut small, &mut whole, &mut now, 10_000);
-    assert_eq!((small.store().counter.value(), whole.store().counter.value()), (-7, -7));
-    assert!(small.is_settled() && whole.is_settled() && small.digest() == whole.digest());
+
+    assert_eq!(small.store().counter.value(), -7);
+    assert_eq!(whole.store().counter.value(), -7);
+    assert!(small.is_settled());
+    assert!(whole.is_settled());
+    assert!(small.digest() == whole.digest());
     assert_eq!(speak(&mut small, &mut whole, &mut now, 60_000), 0);
 }
 
@@ -80,17 +78,22 @@ fn a_counter_only_node_converges_with_a_full_node() {
 fn a_node_rejects_unsupported_data_types_and_continues() {
     let mut now = Now::monotonic_ms(0);
     let mut small = Member::<Counting>::join(config(), "a", ["a", "b"], now).unwrap();
+
     for change in [Change::Broadcast(Value::Int(1)), Change::Write { key: Value::Int(1), value: Value::Int(2) }] {
         let refused = small.update(now, change).unwrap_err();
         assert_eq!(refused.to_string(), "this node does not support the change's data type");
     }
+
     // A peer's entry for a missing data type is treated like an entry for a full table.
     let mut whole = Member::<Tiny>::join(config(), "b", ["a", "b"], now).unwrap();
     whole.update(now, Change::Broadcast(Value::Int(1))).unwrap();
     whole.update(now, Change::Add(3)).unwrap();
     speak(&mut small, &mut whole, &mut now, 10_000);
+
     assert_eq!(small.store().counter.value(), 3);
-    assert!(small.stats().refused_full > 0 && !small.is_settled() && !whole.is_settled());
+    assert!(small.stats().refused_full > 0);
+    assert!(!small.is_settled());
+    assert!(!whole.is_settled());
     assert!(small.poll_refusal().is_some());
 
     // This node does not serve clients. Pending gossip would be mistaken for a reply.
@@ -106,17 +109,23 @@ fn a_node_without_the_counter_shares_the_set_and_refuses_additions() {
     let mut small = Member::<Broadcast>::join(config(), "a", ["a", "b"], now).unwrap();
     let mut whole = Member::<Tiny>::join(config(), "b", ["a", "b"], now).unwrap();
     assert_eq!(small.update(now, Change::Add(1)), Err(UpdateError::Full(Bound::NotThere)));
+
     small.update(now, Change::Broadcast(Value::Int(1))).unwrap();
     whole.update(now, Change::Broadcast(Value::Int(2))).unwrap();
     speak(&mut small, &mut whole, &mut now, 10_000);
-    assert!(small.is_settled() && whole.is_settled() && small.digest() == whole.digest());
+    assert!(small.is_settled());
+    assert!(whole.is_settled());
+    assert!(small.digest() == whole.digest());
 
     whole.update(now, Change::Add(3)).unwrap();
     whole.update(now, Change::Broadcast(Value::Int(3))).unwrap();
     speak(&mut small, &mut whole, &mut now, 10_000);
-    assert_eq!((small.store().set.len(), small.store().counter.value()), (3, 0));
-    assert_eq!((small.poll_refusal(), whole.store().counter.value()), (Some(Bound::NotThere), 3));
-    assert!(!small.is_settled() && !whole.is_settled());
+    assert_eq!(small.store().set.len(), 3);
+    assert_eq!(small.store().counter.value(), 0);
+    assert_eq!(small.poll_refusal(), Some(Bound::NotThere));
+    assert_eq!(whole.store().counter.value(), 3);
+    assert!(!small.is_settled());
+    assert!(!whole.is_settled());
 }
 
 #[test]
@@ -130,6 +139,7 @@ fn a_node_with_only_the_set_rejects_the_requests_of_other_data_types() {
         member.poll_transmit(now, &mut reply).unwrap();
         String::from_utf8(reply).unwrap()
     };
+
     assert!(ask(r#""broadcast","message":7"#).contains("broadcast_ok"));
     for request in [r#""add","delta":1"#, r#""write","key":1,"value":2"#, r#""txn","txn":[["r",1,null]]"#] {
         let reply = ask(request);
@@ -143,6 +153,7 @@ fn an_unavailable_strategy_cannot_be_selected() {
     let relay = Config { strategy: Strategy::Relay, ..config() };
     let refused = Member::<Counting>::join(relay, "a", ["a"], Now::monotonic_ms(0)).unwrap_err();
     assert_eq!(refused, JoinError::Config(ConfigError::NoStrategy));
+
     let mut node = Node::<Plain>::new(config()).unwrap();
     node.join("a", ["a"], Now::monotonic_ms(0)).unwrap();
     let mut ask = |strategy: &str| {
@@ -153,6 +164,7 @@ fn an_unavailable_strategy_cannot_be_selected() {
         node.poll_transmit(Now::monotonic_ms(1), &mut reply).unwrap();
         String::from_utf8(reply).unwrap()
     };
+
     assert!(ask("relay").contains(r#"strategy must be \"rumor\" on this node"#), "{}", ask("relay"));
     assert!(ask("rumor").contains("configure_ok"));
     assert!(size_of::<Node<Plain>>() + 1_000 < size_of::<Node<Tiny>>());
@@ -163,6 +175,7 @@ fn a_heap_table_with_zero_capacity_is_full() {
     let limits = Limits { values: 0, keys: 0, ..Heap::LIMITS };
     let mut member =
         Member::<Heap>::join_with_limits(Config::default(), limits, "a", ["a"], Now::monotonic_ms(0)).unwrap();
+
     let refused = [
         Change::Broadcast(Value::Int(1)),
         Change::Broadcast(Value::Text("b")),
@@ -171,5 +184,6 @@ fn a_heap_table_with_zero_capacity_is_full() {
     .map(|change| member.update(Now::monotonic_ms(1), change).unwrap_err());
     let full = [Bound::Values(0), Bound::Values(0), Bound::Keys(0)].map(UpdateError::Full);
     assert_eq!(refused, full);
+
     member.update(Now::monotonic_ms(1), Change::Add(1)).unwrap();
 }

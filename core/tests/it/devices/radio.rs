@@ -26,7 +26,9 @@ fn links(loss: f64) -> Links {
 /// Returns a cluster in which no node runs yet.
 fn radio(members: usize, loss: f64, seed: u64) -> Radio {
     let mut radio = Radio::vacant((0..members).map(|at| format!("s{at}")), links(loss), reseed(seed));
-    (0..members).for_each(|at| radio.set_clock(at, None));
+    for at in 0..members {
+        radio.set_clock(at, None);
+    }
     radio
 }
 
@@ -46,8 +48,12 @@ fn may_power_down(radio: &mut Radio, sensor: usize, gateway: usize) -> bool {
 
 /// Wakes seven sensors at random, and powers each down by a rule. Returns how many additions the gateway is missing.
 fn lost_by_sleepers(seed: u64, additions: i128, may_sleep: fn(&mut Radio, usize) -> bool) -> i128 {
-    let (mut radio, mut rng, mut awake, mut left) = (radio(8, 0.2, seed), Rng::new(seed), Vec::new(), additions);
+    let mut radio = radio(8, 0.2, seed);
+    let mut rng = Rng::new(seed);
+    let mut awake = Vec::new();
+    let mut left = additions;
     boot(&mut radio, 0, None);
+
     while left > 0 || !awake.is_empty() {
         assert!(radio.now_us() < additions as u64 * MINUTE_MS * 1_000, "sensors {awake:?} should be asleep by now");
         let sensor = 1 + rng.below(7) as usize;
@@ -56,10 +62,20 @@ fn lost_by_sleepers(seed: u64, additions: i128, may_sleep: fn(&mut Radio, usize)
             awake.push(sensor);
             left -= 1;
         }
+
         radio.run_for_ms(10);
-        let sleepers: Vec<_> = awake.extract_if(.., |sensor| may_sleep(&mut radio, *sensor)).collect();
-        sleepers.into_iter().for_each(|sensor| radio.crash(sensor));
+        let mut sleepers = Vec::new();
+        for sensor in awake.clone() {
+            if may_sleep(&mut radio, sensor) {
+                sleepers.push(sensor);
+            }
+        }
+        awake.retain(|sensor| !sleepers.contains(sensor));
+        for sensor in sleepers {
+            radio.crash(sensor);
+        }
     }
+
     radio.run_for_ms(MINUTE_MS);
     additions - radio.node(0).store().counter.value()
 }
@@ -79,20 +95,26 @@ fn a_copy_on_another_sleeping_sensor_is_not_enough() {
 /// The last member wakes 30 times and adds 1. For the last 20, it alternates between two partitioned gateways. Returns
 /// their count after the partition has healed.
 fn counted_after_roaming(members: usize, gateways: [usize; 2], seed: u64) -> i128 {
-    let (mut radio, sensor) = (radio(members, 0.0, seed), members - 1);
-    gateways.into_iter().for_each(|gateway| boot(&mut radio, gateway, None));
+    let mut radio = radio(members, 0.0, seed);
+    let sensor = members - 1;
+    for gateway in gateways {
+        boot(&mut radio, gateway, None);
+    }
+
     for start in 0..30 {
         let gateway = gateways[if start < 10 { 0 } else { start % 2 }];
         if start >= 10 {
             radio.heal();
             radio.partition(&[gateway, sensor]);
         }
+
         wake_and_add(&mut radio, sensor);
         radio.run_for_ms(30_000);
         assert!(may_power_down(&mut radio, sensor, gateway), "start {start}");
         radio.crash(sensor);
         radio.run_for_ms(1_000);
     }
+
     radio.heal();
     radio.run_for_ms(10 * MINUTE_MS);
     let [one, other] = gateways.map(|gateway| radio.node(gateway));
@@ -116,45 +138,62 @@ fn a_set_keeps_the_values_of_a_roaming_sensor_with_one_row_and_the_smallest_fram
     const SENSOR: usize = 7;
     const MIN_FRAME_BYTES: usize = 150;
     assert_eq!(Config::default().min_compact_bytes(&Limits::LEAST), MIN_FRAME_BYTES);
+
     let make = |seat: Seat<'_>| Speaker::<Broadcast>::new(seat.member(Config::default()), |_| true, MIN_FRAME_BYTES);
     for_seeds(sample(5), |seed| {
-        let (mut radio, mut rng) = (Cluster::new(8, links(0.2), reseed(seed), make), Rng::new(seed));
+        let mut radio = Cluster::new(8, links(0.2), reseed(seed), make);
+        let mut rng = Rng::new(seed);
         for value in 0..20 {
             let gateway = rng.below(2) as usize;
             radio.heal();
             radio.partition(&[gateway, SENSOR]);
             radio.start(SENSOR, make);
             radio.with(SENSOR, |node, now| node.update(now, Change::Broadcast(Value::Int(value)))).unwrap();
-            let is_stored = |_| {
+
+            let deadline_us = radio.now_us() + 10 * MINUTE_MS * 1_000;
+            radio.run_for_ms(100);
+            while !radio.node(gateway).store().set.contains(Value::Int(value)) {
+                assert!(radio.now_us() < deadline_us, "value {value}");
                 radio.run_for_ms(100);
-                radio.node(gateway).store().set.contains(Value::Int(value))
-            };
-            assert!((0..6_000).any(is_stored), "value {value}");
+            }
         }
+
         radio.heal();
         radio.fall_silent(10 * MINUTE_MS);
         assert!(radio.nodes().all(|node| node.store().set.len() == 20));
     });
 }
 
+/// What all nodes send per reading.
+#[derive(Debug)]
+struct Cost {
+    frames: u64,
+    /// Without the headers of the frames.
+    bytes: u64,
+}
+
 /// The sensors that are alive take turns to write one reading a minute, which must reach the others within that minute.
-/// Returns the frames and bytes that all nodes send per reading.
-fn cost_per_reading(alive: usize, loss: f64, interval_ms: Option<u32>, seed: u64) -> (u64, u64) {
+fn cost_per_reading(alive: usize, loss: f64, interval_ms: Option<u32>, seed: u64) -> Cost {
     const READINGS: u64 = 50;
     let mut radio = radio(8, loss, seed);
-    (0..alive).for_each(|at| boot(&mut radio, at, interval_ms));
+    for at in 0..alive {
+        boot(&mut radio, at, interval_ms);
+    }
     radio.run_for_ms(10 * MINUTE_MS);
-    let before = (radio.counts().sent, radio.counts().bytes);
+
+    let frames_before = radio.counts().sent;
+    let bytes_before = radio.counts().bytes;
     for reading in 0..READINGS as usize {
         let at = reading % alive;
         let [key, value] = [at, reading].map(|int| Value::Int(int as i64));
         radio.with(at, |node, now| node.update(now, Change::Write { key, value })).unwrap();
         radio.run_for_ms(MINUTE_MS);
-        assert!((0..alive).all(|at| radio.node(at).store().map.get(key).is_some_and(|found| found.0 == value)));
+        assert!((0..alive).all(|at| radio.node(at).store().map.get(key).is_some_and(|(found, _)| found == value)));
     }
-    let frames = radio.counts().sent - before.0;
-    let bytes = radio.counts().bytes - before.1 - frames * radio.node(0).frame_len() as u64;
-    (frames / READINGS, bytes / READINGS)
+
+    let frames = radio.counts().sent - frames_before;
+    let bytes = radio.counts().bytes - bytes_before - frames * radio.node(0).frame_len() as u64;
+    Cost { frames: frames / READINGS, bytes: bytes / READINGS }
 }
 
 #[test]
@@ -164,6 +203,6 @@ fn a_dead_sensor_makes_a_reading_at_most_three_times_as_expensive() {
         let [lossless, lossy, one_dead] =
             [(8, 0.0), (8, 0.2), (7, 0.2)].map(|(alive, loss)| cost_per_reading(alive, loss, interval_ms, 0));
         println!("interval {interval_ms:?}: {lossless:?}, with loss {lossy:?}, and with a dead sensor {one_dead:?}");
-        assert!(one_dead.1 <= 3 * lossy.1);
+        assert!(one_dead.bytes <= 3 * lossy.bytes);
     }
 }

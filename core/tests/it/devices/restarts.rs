@@ -4,7 +4,7 @@ use rumormill_core::storage::Tiny;
 use rumormill_core::{Change, Config, Event, Member, Strategy, UpdateError, Value};
 use rumormill_sim::{Cluster, Delay, Links, Seat};
 
-use crate::support::{CALM, Rng, for_seeds, reseed, sample};
+use crate::support::{CALM, Rng, each_strategy_with, for_seeds, reseed, sample};
 
 type Devices = Cluster<Member<Tiny>>;
 
@@ -21,7 +21,9 @@ fn member(seat: Seat<'_>, strategy: Strategy) -> Member<Tiny> {
 
 fn devices(strategy: Strategy, links: Links, seed: u64) -> Devices {
     let mut cluster = Cluster::new(3, links, reseed(seed), |seat| member(seat, strategy));
-    (0..3).for_each(|at| cluster.set_clock(at, None));
+    for at in 0..3 {
+        cluster.set_clock(at, None);
+    }
     cluster
 }
 
@@ -40,11 +42,13 @@ fn cycle(cluster: &mut Devices, starts: u64) {
     for _ in 0..starts {
         restart_and_add(cluster, DEVICE);
         let change = cluster.node(DEVICE).latest_change();
-        let is_stored = |_| {
+
+        let deadline_us = cluster.now_us() + 20_000_000;
+        cluster.run_for_ms(50);
+        while cluster.with(DEVICE, |node, _| node.copies(change)) <= 1 {
+            assert!(cluster.now_us() < deadline_us, "{}", cluster.summary());
             cluster.run_for_ms(50);
-            cluster.with(DEVICE, |node, _| node.copies(change)) > 1
-        };
-        assert!((0..400).any(is_stored), "{}", cluster.summary());
+        }
     }
 }
 
@@ -67,11 +71,13 @@ fn the_counter_is_exact_after_a_thousand_starts() {
 
 #[test]
 fn a_peer_may_stay_down_for_any_number_of_starts() {
-    for (strategy, down) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 0), (strategy, 1)]) {
+    for (strategy, down) in each_strategy_with([0, 1]) {
         let mut cluster = devices(strategy, CALM, 0);
         cycle(&mut cluster, 2);
+
         cluster.partition(&[down]);
         cycle(&mut cluster, 40);
+
         cluster.heal();
         assert_total(&mut cluster, 42);
     }
@@ -81,6 +87,7 @@ fn a_peer_may_stay_down_for_any_number_of_starts() {
 fn a_device_may_start_on_either_side_of_a_partition() {
     let mut cluster = devices(Strategy::Rumor, CALM, 0);
     cycle(&mut cluster, 10);
+
     cluster.partition(&[1]);
     update(&mut cluster, DEVICE, Change::Add(100));
     cluster.run_for_ms(5_000);
@@ -89,8 +96,9 @@ fn a_device_may_start_on_either_side_of_a_partition() {
         cluster.partition(&[start % 2]);
         cycle(&mut cluster, 1);
     }
+
     cluster.heal();
-    assert_total(&mut cluster, 140);
+    assert_total(&mut cluster, 10 + 100 + 30);
 }
 
 #[test]
@@ -98,14 +106,19 @@ fn devices_that_restart_together_wait_for_the_member_with_the_data() {
     let mut cluster = devices(Strategy::Rumor, CALM, 0);
     for start in 1..=20 {
         cluster.partition(&[0]);
-        (1..3).for_each(|at| restart_and_add(&mut cluster, at));
+        for at in 1..3 {
+            restart_and_add(&mut cluster, at);
+        }
         cluster.run_for_ms(10_000);
         cluster.heal();
         assert_total(&mut cluster, 2 * start);
     }
+
     // If that member never returns, they continue without it.
     cluster.crash(0);
-    (1..3).for_each(|at| restart_and_add(&mut cluster, at));
+    for at in 1..3 {
+        restart_and_add(&mut cluster, at);
+    }
     cluster.run_for_ms(65_000);
     assert_eq!([1, 2].map(|at| cluster.node(at).store().counter.value()), [2, 2]);
 }
@@ -114,11 +127,15 @@ fn devices_that_restart_together_wait_for_the_member_with_the_data() {
 fn an_isolated_device_keeps_its_changes_and_reports_them_as_unsent() {
     let mut cluster = devices(Strategy::Rumor, CALM, 0);
     cycle(&mut cluster, 10);
+
     cluster.partition(&[DEVICE]);
     restart_and_add(&mut cluster, DEVICE);
     cluster.run_for_ms(600_000);
-    let state = cluster.with(DEVICE, |node, now| (node.changes_only_here(), node.is_handed_over(now, now.at)));
-    assert_eq!(state, (1, false));
+    cluster.with(DEVICE, |node, now| {
+        assert_eq!(node.changes_only_here(), 1);
+        assert!(!node.is_handed_over(now, now.at));
+    });
+
     cluster.heal();
     assert_total(&mut cluster, 11);
     assert_eq!(cluster.node(0).stats().rows, 1 + DEVICE_ROWS);
@@ -134,8 +151,12 @@ fn a_device_recovers_in_a_cluster_whose_rows_it_has_exhausted() {
         cluster.with(DEVICE, Member::finish);
         cluster.run_for_ms(5_000);
     };
-    (0..23).for_each(|_| start_and_finish(&mut cluster));
+
+    for _ in 0..23 {
+        start_and_finish(&mut cluster);
+    }
     assert!(matches!(cluster.with(DEVICE, |node, now| node.update(now, Change::Add(1))), Err(UpdateError::Full(_))));
+
     cycle(&mut cluster, 5);
     update(&mut cluster, DEVICE, Change::Add(1));
     assert_total(&mut cluster, 22 + 5 + 1);
@@ -145,27 +166,34 @@ fn a_device_recovers_in_a_cluster_whose_rows_it_has_exhausted() {
 fn first_changes_of_every_type_survive_lossy_links() {
     const STARTS: i64 = 40;
     for_seeds(sample(6), |seed| {
-        let (mut cluster, mut rng) = (devices(Strategy::ALL[seed as usize % 2], LOSSY, seed), Rng::new(seed));
-        let (key, mut total) = (Value::Text("k"), 0);
+        let mut cluster = devices(Strategy::ALL[seed as usize % 2], LOSSY, seed);
+        let mut rng = Rng::new(seed);
+        let key = Value::Text("k");
+        let mut total = 0;
+
         for start in 1..=STARTS {
             restart_and_add(&mut cluster, DEVICE);
             update(&mut cluster, DEVICE, Change::Write { key, value: Value::Int(start) });
             cluster.with(DEVICE, |node, now| node.add_to_counter(now, "c", 1)).unwrap();
             cluster.with(DEVICE, |node, now| node.insert_into_set(now, "s", "e")).unwrap();
+
             if rng.chance(300) {
                 restart_and_add(&mut cluster, 1);
                 total += 1;
             }
+
             for (value, delta) in [(start, 3), (-start, -2)] {
                 update(&mut cluster, DEVICE, Change::Broadcast(Value::Int(value)));
                 update(&mut cluster, rng.below(3) as usize, Change::Add(delta));
                 cluster.run_for_ms(rng.below(600));
             }
             total += 2;
+
             assert_total(&mut cluster, total);
             for node in cluster.nodes() {
                 assert_eq!(node.store().map.get(key).map(|(value, _)| value), Some(Value::Int(start)));
-                assert_eq!((node.counter("c"), node.store().set.len()), (Some(start.into()), 2 * start as usize));
+                assert_eq!(node.counter("c"), Some(start.into()));
+                assert_eq!(node.store().set.len(), 2 * start as usize);
             }
         }
     });
@@ -175,7 +203,10 @@ fn first_changes_of_every_type_survive_lossy_links() {
 fn a_reset_at_any_moment_loses_no_addition_that_a_peer_has_confirmed() {
     for_seeds(sample(6), |seed| {
         let strategy = Strategy::ALL[seed as usize % 2];
-        let (mut cluster, mut rng, mut confirmed) = (devices(strategy, LOSSY, seed), Rng::new(seed), 0);
+        let mut cluster = devices(strategy, LOSSY, seed);
+        let mut rng = Rng::new(seed);
+        let mut confirmed = 0;
+
         for start in 0..60 {
             // A reboot takes longer than a message.
             cluster.crash(DEVICE);
@@ -190,10 +221,16 @@ fn a_reset_at_any_moment_loses_no_addition_that_a_peer_has_confirmed() {
                 );
                 cluster.run_for_ms(rng.below(600));
             }
-            confirmed |= i128::from(cluster.with(DEVICE, |node, _| node.copies(1)) > 1) << start;
+
+            let copies = cluster.with(DEVICE, |node, _| node.copies(1));
+            if copies > 1 {
+                confirmed |= 1 << start;
+            }
         }
+
         cluster.fall_silent(200_000);
-        assert!(confirmed > 0 && cluster.is_converged());
+        assert!(confirmed > 0);
+        assert!(cluster.is_converged());
         assert_eq!(cluster.node(0).store().counter.value() & confirmed, confirmed);
         // Each peer has one row.
         assert!(cluster.node(0).stats().rows <= 2 + DEVICE_ROWS);
@@ -204,20 +241,26 @@ fn a_reset_at_any_moment_loses_no_addition_that_a_peer_has_confirmed() {
 fn restarts_during_one_outage_at_a_time_lose_no_addition() {
     for_seeds(sample(6), |seed| {
         let links = Links { loss: 0.0, ..LOSSY };
-        let (mut cluster, mut rng, mut total) =
-            (devices(Strategy::ALL[seed as usize % 2], links, seed), Rng::new(seed), 0);
+        let mut cluster = devices(Strategy::ALL[seed as usize % 2], links, seed);
+        let mut rng = Rng::new(seed);
+        let mut total = 0;
+
         for _ in 0..12 {
-            let (peer, starts) = (rng.below(2) as usize, [rng.below(3), 1 + rng.below(3)]);
+            let peer = rng.below(2) as usize;
+            let starts_before = rng.below(3);
+            let starts_during = 1 + rng.below(3);
+
             // The outage can begin while this peer alone has the last addition.
-            cycle(&mut cluster, starts[0]);
+            cycle(&mut cluster, starts_before);
             match rng.below(3) {
                 0 => cluster.partition(&[peer]),
                 1 => cluster.cuts_mut().add(DEVICE, peer),
                 _ => cluster.cuts_mut().add(peer, DEVICE),
             }
-            cycle(&mut cluster, starts[1]);
+            cycle(&mut cluster, starts_during);
+
             cluster.heal();
-            total += starts[0] + starts[1];
+            total += starts_before + starts_during;
             assert_total(&mut cluster, total);
         }
     });

@@ -2,10 +2,10 @@
 //! flash.
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Change, Config, Member, Node, NodeIndex, Now, SinkFull, Strategy, Value, fixed_storage};
+use rumormill_core::{Change, Config, Member, Node, NodeIndex, Now, SinkFull, Value, fixed_storage};
 use rumormill_sim::{Cluster, Delay, Links, Speaker};
 
-use crate::support::{Rng, for_seeds, reseed, reseeded, sample, seeds};
+use crate::support::{Rng, each_strategy_with, for_seeds, reseed, reseeded, sample, seeds};
 
 fixed_storage! {
     struct Field { nodes: 8, rows: 32, known_peers: 8, keys: 8, rumors: 8, relay: 1, ..Limits::LEAST }
@@ -24,8 +24,12 @@ const MINUTE_MS: u64 = 60_000;
 fn radio(running: usize, loss: f64, seed: u64) -> Radio {
     let links = Links { delay: Delay::Uniform { least_us: 10_000, most_us: 30_000 }, loss, ..Links::default() };
     let mut radio = Radio::vacant(IDS, links, reseed(seed));
-    (0..8).for_each(|at| radio.set_clock(at, None));
-    (0..running).for_each(|at| boot(&mut radio, at));
+    for at in 0..8 {
+        radio.set_clock(at, None);
+    }
+    for at in 0..running {
+        boot(&mut radio, at);
+    }
     radio
 }
 
@@ -52,7 +56,7 @@ fn write(radio: &mut Radio, at: usize, value: i64) {
 }
 
 fn read<'r>(radio: &'r Radio, key: Value<'_>) -> Option<Value<'r>> {
-    radio.node(0).store().map.get(key).map(|found| found.0)
+    radio.node(0).store().map.get(key).map(|(value, _)| value)
 }
 
 /// Returns the milliseconds that a node has waited, or `None` after ten minutes.
@@ -67,26 +71,34 @@ fn wait(radio: &mut Radio, at: usize, stay_on: &[&str], is_over: Wait) -> Option
 /// The last member of a line wakes ten times, and replaces what the gateway has written or deleted meanwhile. Returns
 /// the lengths of its waits.
 fn waits_on_a_line(hops: usize, seed: u64) -> Vec<u64> {
-    let (mut radio, mut waits) = (radio(hops, 0.2, seed), Vec::new());
+    let mut radio = radio(hops, 0.2, seed);
+    let mut waits = Vec::new();
     place(&mut radio, [0, 1, 2, 3, 4, 5, 6, 7]);
     if seed % 2 == 1 {
         radio.set_clock(0, Some(0));
     }
+
     for start in 1..=10 {
-        (1..5).for_each(|value| write(&mut radio, 0, -value));
+        for value in 1..5 {
+            write(&mut radio, 0, -value);
+        }
         if start % 3 == 0 {
             update(&mut radio, 0, Change::Delete { key: KEY });
         }
+
         boot(&mut radio, hops);
         waits.push(wait(&mut radio, hops, GATEWAY, Member::may_overwrite).expect("it should catch up"));
+
         write(&mut radio, hops, start);
         update(&mut radio, hops, Change::Add(1));
         assert!(
             radio.with(hops, |node, now| node.may_overwrite(now, GATEWAY) && node.has_caught_up_with(NodeIndex(0)))
         );
+
         waits.push(wait(&mut radio, hops, GATEWAY, Member::may_power_down).expect("it should get a confirmation"));
         radio.crash(hops);
-        assert_eq!((read(&radio, KEY), radio.node(0).store().counter.value()), (Some(Value::Int(start)), start.into()));
+        assert_eq!(read(&radio, KEY), Some(Value::Int(start)));
+        assert_eq!(radio.node(0).store().counter.value(), start.into());
         radio.run_for_ms(MINUTE_MS);
     }
     waits
@@ -98,44 +110,65 @@ fn both_waits_end_over_several_hops_and_never_early() {
     for hops in [1, 3, 6, 7] {
         let seeds = seeds(10).inspect(|seed| eprintln!("seed {seed}"));
         let mut waits: Vec<_> = seeds.flat_map(|seed| waits_on_a_line(hops, seed)).collect();
+
         waits.sort_unstable();
         println!("{hops} hops: median {} ms, longest {} ms", waits[waits.len() / 2], waits[waits.len() - 1]);
         assert!(waits[waits.len() / 2] <= 3_000 * hops as u64, "{hops} hops: {waits:?}");
     }
 }
 
+/// Where a sensor is in its cycle.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Phase {
+    Asleep,
+    WaitsToWrite,
+    WaitsToSleep,
+}
+
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn sensors_that_reach_the_gateway_through_sleeping_neighbours_lose_nothing() {
     for_seeds(sample(5), |seed| {
-        let (mut radio, mut rng) = (radio(1, 0.2, seed), Rng::new(seed));
+        let mut radio = radio(1, 0.2, seed);
+        let mut rng = Rng::new(seed);
         place(&mut radio, [0, 1, 1, 1, 2, 2, 2, 2]);
-        // For each sensor that is awake, whether it has written its key.
-        let (mut awake, mut starts) = ([None; 8], [0; 8]);
-        while starts[1..].iter().any(|starts| *starts < 8) || awake.iter().any(Option::is_some) {
-            assert!(radio.now_us() < 120 * MINUTE_MS * 1_000, "{starts:?} starts, and awake are {awake:?}");
+
+        let mut phases = [Phase::Asleep; 8];
+        let mut starts = [0; 8];
+        while starts[1..].iter().any(|starts| *starts < 8) || phases != [Phase::Asleep; 8] {
+            assert!(radio.now_us() < 120 * MINUTE_MS * 1_000, "{starts:?} starts, and the phases are {phases:?}");
             for at in 1..8 {
                 let [key, value] = [at as i64, starts[at]].map(Value::Int);
-                match awake[at] {
-                    None if rng.below(300) == 0 && (at < 4 || starts[at] < 8) => {
-                        boot(&mut radio, at);
-                        update(&mut radio, at, Change::Add(1));
-                        (awake[at], starts[at]) = (Some(false), starts[at] + 1);
+                match phases[at] {
+                    // The first three sensors keep waking, because the others reach the gateway only through them.
+                    Phase::Asleep => {
+                        if rng.below(300) == 0 && (at < 4 || starts[at] < 8) {
+                            boot(&mut radio, at);
+                            update(&mut radio, at, Change::Add(1));
+                            starts[at] += 1;
+                            phases[at] = Phase::WaitsToWrite;
+                        }
                     }
-                    Some(false) if radio.with(at, |node, now| node.may_overwrite(now, GATEWAY)) => {
-                        update(&mut radio, at, Change::Write { key, value });
-                        awake[at] = Some(true);
+                    Phase::WaitsToWrite => {
+                        let may_overwrite = radio.with(at, |node, now| node.may_overwrite(now, GATEWAY));
+                        if may_overwrite {
+                            update(&mut radio, at, Change::Write { key, value });
+                            phases[at] = Phase::WaitsToSleep;
+                        }
                     }
-                    Some(true) if radio.with(at, |node, now| node.may_power_down(now, GATEWAY)) => {
-                        assert_eq!(read(&radio, key), Some(value));
-                        radio.crash(at);
-                        awake[at] = None;
+                    Phase::WaitsToSleep => {
+                        let may_power_down = radio.with(at, |node, now| node.may_power_down(now, GATEWAY));
+                        if may_power_down {
+                            assert_eq!(read(&radio, key), Some(value));
+                            radio.crash(at);
+                            phases[at] = Phase::Asleep;
+                        }
                     }
-                    None | Some(_) => {}
                 }
             }
             radio.run_for_ms(100);
         }
+
         assert_eq!(radio.node(0).store().counter.value(), starts.iter().sum::<i64>().into());
     });
 }
@@ -154,6 +187,7 @@ fn counted_after_an_outdated_neighbour(is_over: Wait) -> i128 {
         update(&mut radio, SENSOR, Change::Add(1));
         assert_eq!(wait(&mut radio, SENSOR, GATEWAY, is_over).is_some(), start < 9);
     }
+
     place(&mut radio, [0, 0, 1, 9, 9, 9, 9, 2]);
     wait(&mut radio, SENSOR, GATEWAY, is_over).unwrap();
     radio.node(0).store().counter.value()
@@ -168,19 +202,22 @@ fn a_sensor_that_wakes_next_to_an_outdated_neighbour_loses_no_addition() {
 
 /// The sensor wakes six times, while two members write in turn, once per `period` steps of 100 ms.
 fn wake_beside_writers(mut radio: Radio, writers: [usize; 2], period: usize, within_steps: usize) {
-    let mut steps = 0..;
+    let mut step = 0_usize;
     for start in 1..=6 {
         boot(&mut radio, SENSOR);
         update(&mut radio, SENSOR, Change::Add(1));
         for is_over in [Member::may_overwrite as Wait, Member::may_power_down] {
-            let has_ended = steps.by_ref().take(within_steps).any(|step: usize| {
+            let last_step = step + within_steps;
+            let mut has_ended = false;
+            while !has_ended {
+                assert!(step < last_step, "start {start}");
                 if step.is_multiple_of(period) {
                     write(&mut radio, writers[step / period % 2], step as i64);
                 }
+                step += 1;
                 radio.run_for_ms(100);
-                radio.with(SENSOR, |node, now| is_over(node, now, GATEWAY))
-            });
-            assert!(has_ended, "start {start}");
+                has_ended = radio.with(SENSOR, |node, now| is_over(node, now, GATEWAY));
+            }
         }
         assert_eq!(radio.node(0).store().counter.value(), start);
     }
@@ -205,17 +242,20 @@ fn a_sensor_fetches_a_confirmation_from_its_relay_after_a_long_outage_of_the_gat
         let positions = [0, 1, 2, 2, 2, 2, 2, 2];
         place(&mut radio, positions);
         radio.fall_silent(10 * MINUTE_MS);
+
         // The sensors learn not to expect the gateway, and stop polling for its agreement.
         radio.partition(&[0]);
         write(&mut radio, SENSOR, 1);
         radio.run_for_ms(MINUTE_MS);
         write(&mut radio, SENSOR, 2);
         assert_eq!(wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down), None);
+
         // The relay announces the gateway's confirmation only once, and that is lost.
         place(&mut radio, [0, 1, 9, 9, 9, 9, 9, 9]);
         radio.with(1, |node, _| node.copy_now_to(NodeIndex(0)));
         radio.run_for_ms(200);
         assert!(radio.node(1).is_settled());
+
         place(&mut radio, positions);
         let waited_ms = wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down);
         // The wait asks its six neighbours in turn, at most 10 s apart.
@@ -223,15 +263,33 @@ fn a_sensor_fetches_a_confirmation_from_its_relay_after_a_long_outage_of_the_gat
     });
 }
 
+#[derive(Debug, PartialEq)]
+struct Allowed {
+    overwriting: bool,
+    powering_down: bool,
+}
+
 #[test]
 fn every_listed_member_is_needed_and_a_diskless_node_needs_one() {
     let mut radio = radio(2, 0.0, 0);
     write(&mut radio, 1, 1);
     radio.run_for_ms(MINUTE_MS);
-    let mut ask = |ids| radio.with(1, |node, now| (node.may_overwrite(now, ids), node.may_power_down(now, ids)));
-    assert_eq!([ask(GATEWAY), ask(&["s0", "s1"])], [(true, true); 2]);
-    assert_eq!([ask(&["s0", "s2"]), ask(&["s0", "stranger"])], [(false, false); 2]);
-    assert_eq!([ask(&[]), ask(&["s1"])], [(true, false); 2]);
+
+    let mut ask = |ids| {
+        radio.with(1, |node, now| Allowed {
+            overwriting: node.may_overwrite(now, ids),
+            powering_down: node.may_power_down(now, ids),
+        })
+    };
+    for ids in [GATEWAY, &["s0", "s1"]] {
+        assert_eq!(ask(ids), Allowed { overwriting: true, powering_down: true }, "{ids:?}");
+    }
+    for ids in [&["s0", "s2"], &["s0", "stranger"]] {
+        assert_eq!(ask(ids), Allowed { overwriting: false, powering_down: false }, "{ids:?}");
+    }
+    for ids in [&[][..], &["s1"]] {
+        assert_eq!(ask(ids), Allowed { overwriting: true, powering_down: false }, "{ids:?}");
+    }
 }
 
 #[test]
@@ -240,11 +298,13 @@ fn a_message_from_before_the_start_does_not_end_the_wait() {
     let [mut gateway, mut sensor] = ["s0", "s1"].map(|me| {
         Member::<Field>::join(reseeded(Config { incarnation: 2, ..Config::default() }), me, ["s0", "s1"], now).unwrap()
     });
+
     now.at = gateway.poll_timeout().unwrap().at;
     gateway.handle_timeout(now);
     let mut delayed = Vec::new();
     gateway.poll_compact(now, 222, &mut delayed).unwrap().unwrap();
     sensor.handle_compact(now, "s0", &delayed).unwrap();
+
     assert!(!sensor.may_overwrite(now, GATEWAY));
 }
 
@@ -265,6 +325,7 @@ fn a_message_size_that_fits_only_compact_frames_is_accepted() {
     let join =
         |max_message_bytes| Member::<Field>::join(Config { max_message_bytes, ..Config::default() }, "s0", IDS, now);
     assert!(join(149).unwrap_err().to_string().starts_with("max_message_bytes must be from 150 to "));
+
     let mut node = join(222).unwrap();
     node.update(now, Change::Write { key: KEY, value: KEY }).unwrap();
     assert_eq!(node.poll_transmit(now, &mut Vec::new()), Err(SinkFull));
@@ -274,11 +335,12 @@ fn a_message_size_that_fits_only_compact_frames_is_accepted() {
 
 #[test]
 fn a_diskless_sensor_is_awake_for_under_a_second_with_any_strategy_and_interval() {
-    let settings = [Strategy::Rumor, Strategy::Relay].map(|strategy| [(strategy, None), (strategy, Some(60_000))]);
-    for (strategy, gossip_interval_ms) in settings.concat() {
+    for (strategy, gossip_interval_ms) in each_strategy_with([None, Some(60_000)]) {
         eprintln!("{strategy:?}, interval {gossip_interval_ms:?}");
-        let (mut radio, config) = (radio(0, 0.0, 0), Config { strategy, gossip_interval_ms, ..Config::default() });
+        let mut radio = radio(0, 0.0, 0);
+        let config = Config { strategy, gossip_interval_ms, ..Config::default() };
         radio.start(0, |seat| Speaker::new(seat.member(config), |_| true, 222));
+
         for start in 1..=42 {
             let at = 1 + start as usize % 7;
             radio.start(at, |seat| Speaker::new(seat.member(config), |_| true, 222));
@@ -318,15 +380,19 @@ fn lose(from: &mut Member<Heap>, now: Now) -> Vec<NodeIndex> {
 #[test]
 fn a_wait_backs_off_while_its_member_is_silent() {
     let mut sensor = join("s2", Config { gossip_interval_ms: Some(60_000), ..Config::default() });
-    let (mut now, mut asked_ms) = (NOW, Vec::new());
+    let mut now = NOW;
+    let mut asked_ms = Vec::new();
     while asked_ms.len() < 9 {
         assert!(!sensor.may_overwrite(now, GATEWAY));
         let asked = lose(&mut sensor, now);
-        asked_ms.extend(asked.contains(&NodeIndex(0)).then(|| now.at.ms_since(NOW.at)));
+        if asked.contains(&NodeIndex(0)) {
+            asked_ms.push(now.at.ms_since(NOW.at));
+        }
         assert_eq!(asked.contains(&NodeIndex(1)), asked_ms.len() == 3, "it should look for a neighbour once");
         now.at = sensor.poll_timeout().unwrap().at;
         sensor.handle_timeout(now);
     }
+
     assert_eq!(asked_ms[..3], [0, 200, 600]);
     // The member now counts as out of range, and the pauses have a jitter.
     for (pair, pause_ms) in asked_ms[2..].windows(2).zip([800, 1_600, 3_200, 6_400, 8_000, 8_000]) {
@@ -339,16 +405,20 @@ fn a_gateway_with_a_disk_confirms_only_what_it_has_saved() {
     let config = reseeded(Config { durable: true, ..Config::default() });
     let mut node = Node::<Heap>::with_limits(config, crate::support::disk::limits()).unwrap();
     node.recover("s0", ["s0", "s1", "s2"]).unwrap().finish(NOW).unwrap();
-    let (gateway, mut sensor) = (node.member_mut().unwrap(), join("s2", Config::default()));
+    let gateway = node.member_mut().unwrap();
+    let mut sensor = join("s2", Config::default());
     gateway.save_before_sending(NOW);
     let start = gateway.poll_persist(NOW, &mut Vec::new()).unwrap().unwrap();
     gateway.handle_persisted(NOW, start.number);
+
     sensor.update(NOW, Change::Write { key: KEY, value: KEY }).unwrap();
     assert!(!sensor.may_power_down(NOW, GATEWAY));
     pass(&mut sensor, gateway);
     assert_eq!(gateway.next_peer(), None);
+
     let batch = gateway.poll_persist(NOW, &mut Vec::new()).unwrap().expect("the batch should be due");
     assert_eq!(gateway.next_peer(), None);
+
     gateway.handle_persisted(NOW, batch.number);
     pass(gateway, &mut sensor);
     assert!(sensor.may_power_down(NOW, GATEWAY));
@@ -358,14 +428,18 @@ fn a_gateway_with_a_disk_confirms_only_what_it_has_saved() {
 fn a_covering_vector_does_not_allow_overwriting() {
     let [mut gateway, mut sensor] = ["s0", "s2"].map(|me| join(me, Config::default()));
     assert!(!sensor.may_overwrite(NOW, GATEWAY));
+
     // The gateway has a write behind a gap, which its vector does not show.
     let late = br#"{"src":"s1","dest":"s0","body":{"type":"gossip","inc":1,"data":[["s1@1",100,["w",0,7,99]]]}}"#;
     gateway.handle_gossip(NOW, late).unwrap();
     lose(&mut gateway, NOW);
     pass(&mut sensor, &mut gateway);
     pass(&mut gateway, &mut sensor);
-    assert!(gateway.store().map.get(KEY).is_some() && sensor.store().map.get(KEY).is_none());
-    assert!(sensor.has_caught_up_with(NodeIndex(0)) && !sensor.may_overwrite(NOW, GATEWAY));
+
+    assert!(gateway.store().map.get(KEY).is_some());
+    assert!(sensor.store().map.get(KEY).is_none());
+    assert!(sensor.has_caught_up_with(NodeIndex(0)));
+    assert!(!sensor.may_overwrite(NOW, GATEWAY));
 }
 
 #[test]
@@ -376,9 +450,11 @@ fn an_empty_new_row_does_not_confirm_the_changes_in_the_previous_one() {
         assert!(!start.may_overwrite(NOW, GATEWAY));
         pass(start, &mut gateway);
     }
+
     sensor.update(NOW, Change::Add(1)).unwrap();
     pass(&mut gateway, &mut sensor);
-    assert_eq!((sensor.incarnation(), gateway.store().counter.value()), (10, 0));
+    assert_eq!(sensor.incarnation(), 10);
+    assert_eq!(gateway.store().counter.value(), 0);
     assert!(!sensor.may_power_down(NOW, GATEWAY));
 }
 
@@ -386,13 +462,15 @@ fn an_empty_new_row_does_not_confirm_the_changes_in_the_previous_one() {
 fn connect(radio: &mut Radio, links: &[(usize, usize)]) {
     radio.heal();
     let all = (0..8).flat_map(|from| (0..8).map(move |to| (from, to)));
-    all.filter(|link| !links.contains(link)).for_each(|(from, to)| radio.cuts_mut().add(from, to));
+    for (from, to) in all.filter(|link| !links.contains(link)) {
+        radio.cuts_mut().add(from, to);
+    }
 }
 
 const STRANDED: Value<'_> = Value::Int(1);
 
-/// The sensor's previous start has written [`STRANDED`], which only members 1 and 2 have. Its current start has used the
-/// same dot to write -1 to [`KEY`], which nobody has yet.
+/// The sensor's previous start has written [`STRANDED`], which only members 1 and 2 have. Its current start has used
+/// the same dot to write -1 to [`KEY`], which nobody has yet.
 fn with_a_reused_dot() -> Radio {
     let mut radio = radio(3, 0.0, 0);
     let wake_and_write = |radio: &mut Radio, key, value| {
@@ -400,21 +478,22 @@ fn with_a_reused_dot() -> Radio {
         boot(radio, SENSOR);
         wait(radio, SENSOR, GATEWAY, Member::may_overwrite).unwrap();
         connect(radio, &[]);
-        radio
-            .with(SENSOR, |node, now| node.update(now, Change::Write { key, value: Value::Int(value) }))
-            .unwrap()
-            .unwrap()
-            .seq
+        let write = Change::Write { key, value: Value::Int(value) };
+        let dot = radio.with(SENSOR, |node, now| node.update(now, write)).unwrap().unwrap();
+        dot.seq
     };
+
     for start in 0..5 {
         wake_and_write(&mut radio, KEY, start);
         radio.heal();
         wait(&mut radio, SENSOR, &IDS[..3], Member::may_power_down).unwrap();
     }
+
     let seq = wake_and_write(&mut radio, STRANDED, 1);
     place(&mut radio, [9, 0, 0, 0, 0, 0, 0, 0]);
     wait(&mut radio, SENSOR, &IDS[1..3], Member::may_power_down).unwrap();
     radio.run_for_ms(100);
+
     assert_eq!(wake_and_write(&mut radio, KEY, -1), seq);
     radio
 }
@@ -425,6 +504,7 @@ fn an_acknowledgement_of_a_reused_dot_does_not_allow_powering_down() {
     connect(&mut radio, &[(0, 1), (1, 0), (0, SENSOR)]);
     assert_eq!(wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down), None);
     assert!(read(&radio, STRANDED).is_some());
+
     radio.heal();
     wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down).unwrap();
     assert_eq!(read(&radio, KEY), Some(Value::Int(-1)));
@@ -436,6 +516,7 @@ fn a_continued_row_does_not_cover_what_a_distant_member_has() {
     // Members 1 and 2 learn of the start through the gateway, and then agree with each other.
     connect(&mut radio, &[(0, 1), (1, 2), (2, 1)]);
     radio.run_for_ms(10 * MINUTE_MS);
+
     connect(&mut radio, &[(1, SENSOR)]);
     radio.with(1, |node, now| assert!(!node.may_overwrite(now, &[IDS[SENSOR]])));
     radio.run_for_ms(100);

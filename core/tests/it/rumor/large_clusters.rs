@@ -14,6 +14,7 @@ fn messages_per_node(nodes: usize) -> f64 {
             sim.run_for_ms(50);
         }
     };
+
     load(&mut sim, 0..60);
     messages_during(&mut sim, |sim| load(sim, 60..260)) as f64 / nodes as f64
 }
@@ -21,7 +22,8 @@ fn messages_per_node(nodes: usize) -> f64 {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn with_64_peers_a_node_under_load_leaves_out_every_second_exchange() {
-    let (smaller, larger) = (messages_per_node(64), messages_per_node(65));
+    let smaller = messages_per_node(64);
+    let larger = messages_per_node(65);
     // Ten exchanges have at least 20 messages.
     assert!(larger < smaller - 5.0, "{larger} and {smaller}");
 }

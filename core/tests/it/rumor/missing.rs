@@ -4,7 +4,7 @@ use rumormill_core::id::NodeIndex;
 use rumormill_core::time::Instant;
 use rumormill_core::{Change, Config, Value};
 
-use crate::devices::layouts::{self, MINUTE_MS, Radio, line, link};
+use crate::devices::layouts::{self, Hearing, MINUTE_MS, Radio, line, link};
 use crate::support::{CALM, Sim, for_seeds, messages_during, seeds};
 
 /// Asserts that the mean of a figure over five clusters is within a limit.
@@ -25,9 +25,10 @@ fn mesh(nodes: usize, seed: u64) -> Sim {
 }
 
 /// A converged line of sensors without loss, each of which has found out that most members are out of range.
-fn lossless_line(nodes: usize, overhears: bool, seed: u64) -> Radio {
-    let mut radio = layouts::radio(nodes, line, overhears, seed);
+fn lossless_line(nodes: usize, hearing: Hearing, seed: u64) -> Radio {
+    let mut radio = layouts::radio(nodes, line, hearing, seed);
     radio.links_mut().loss = 0.0;
+
     for at in 0..nodes {
         radio.run_for_ms(MINUTE_MS);
         write(&mut radio, at);
@@ -62,8 +63,10 @@ fn a_writer_searches_again_after_a_long_partition() {
         sim.partition(&[0]);
         broadcast(&mut sim, 0);
         sim.run_for_ms(10 * MINUTE_MS + 6_000 * (seed % 5));
+
         broadcast(&mut sim, 0);
         sim.run_for_ms(500);
+
         sim.heal();
         sim.converge(MINUTE_MS)
     });
@@ -76,6 +79,7 @@ fn a_heal_is_found_within_a_third_of_the_time_since_the_last_write() {
         sim.partition(&[0]);
         broadcast(&mut sim, 0);
         sim.run_for_ms(1_000 * seconds);
+
         sim.heal();
         sim.converge(1_000 * seconds / 3 + 300);
     }
@@ -91,6 +95,7 @@ fn a_node_that_has_just_lost_a_link_probes_soon_even_if_the_writer_is_gone() {
         sim.run_for_ms(500);
         sim.crash(0);
         sim.run_for_ms(9_000);
+
         sim.heal();
         sim.converge(MINUTE_MS)
     });
@@ -103,14 +108,18 @@ fn one_restored_link_makes_the_nodes_find_the_others() {
         let mut sim = mesh(NODES, seed);
         let load = |sim: &mut Sim, seconds| {
             for _ in 0..seconds {
-                [0, NODES - 1].into_iter().for_each(|at| broadcast(sim, at));
+                broadcast(sim, 0);
+                broadcast(sim, NODES - 1);
                 sim.run_for_ms(1_000);
             }
         };
+
         sim.partition(&Vec::from_iter(0..NODES / 2));
         load(&mut sim, 120);
         sim.heal();
         load(&mut sim, 15);
+
+        // The figure is the number of links that still count as out of range.
         let links = sim.nodes().flat_map(|node| (0..NODES as u32).map(move |peer| (node, NodeIndex(peer))));
         links.filter(|(node, peer)| node.standing(*peer, Instant::ZERO).unanswered >= 8).count() as u64
     });
@@ -122,9 +131,12 @@ fn many_neighbours_share_the_search_for_a_dead_member() {
         let mut sim = mesh(12, seed);
         sim.crash(11);
         for second in 0..120 {
-            (0..11).filter(|at| (at + second) % 2 == 0).for_each(|at| broadcast(&mut sim, at));
+            for at in (0..11).filter(|at| (at + second) % 2 == 0) {
+                broadcast(&mut sim, at);
+            }
             sim.run_for_ms(1_000);
         }
+
         sim.counts().to_dead
     });
 }
@@ -132,10 +144,14 @@ fn many_neighbours_share_the_search_for_a_dead_member() {
 #[test]
 fn a_former_neighbour_is_found_first() {
     assert_mean_at_most(120, |seed| {
-        let mut radio = lossless_line(16, false, seed);
+        let mut radio = lossless_line(16, Hearing::Addressed, seed);
+
         // Half of the members are missing, so that the returning one is not the only one that does not agree.
-        (9..16).for_each(|at| radio.crash(at));
+        for at in 9..16 {
+            radio.crash(at);
+        }
         get_used_to_absence(&mut radio, 8);
+
         link(&mut radio, 7, 8);
         radio.converge(30 * MINUTE_MS) / 1_000
     });
@@ -144,8 +160,9 @@ fn a_former_neighbour_is_found_first() {
 #[test]
 fn a_member_that_returns_elsewhere_is_found_because_it_does_not_agree() {
     assert_mean_at_most(120, |seed| {
-        let mut radio = lossless_line(16, false, seed);
+        let mut radio = lossless_line(16, Hearing::Addressed, seed);
         get_used_to_absence(&mut radio, 15);
+
         link(&mut radio, 2 * seed as usize % 14, 15);
         radio.converge(30 * MINUTE_MS) / 1_000
     });
@@ -154,10 +171,12 @@ fn a_member_that_returns_elsewhere_is_found_because_it_does_not_agree() {
 #[test]
 fn a_writer_that_has_moved_tries_all_members() {
     assert_mean_at_most(60, |seed| {
-        let mut radio = lossless_line(24, false, seed);
+        let mut radio = lossless_line(24, Hearing::Addressed, seed);
+
         radio.partition(&[23]);
         write(&mut radio, 23);
         radio.run_for_ms(MINUTE_MS);
+
         link(&mut radio, 4 * seed as usize % 22, 23);
         radio.converge(30 * MINUTE_MS) / 1_000
     });
@@ -166,8 +185,12 @@ fn a_writer_that_has_moved_tries_all_members() {
 #[test]
 fn a_member_that_was_overheard_is_probed_like_a_former_neighbour() {
     assert_mean_at_most(120, |seed| {
-        let (mut radio, listener) = (lossless_line(16, true, seed), seed as usize % 6);
-        (9..16).for_each(|at| radio.crash(at));
+        let mut radio = lossless_line(16, Hearing::Overhearing, seed);
+        let listener = seed as usize % 6;
+
+        for at in 9..16 {
+            radio.crash(at);
+        }
         radio.partition(&[8]);
         // The listener hears the member's frames to others, but cannot reach it yet.
         radio.cuts_mut().remove(8, listener);
@@ -175,8 +198,10 @@ fn a_member_that_was_overheard_is_probed_like_a_former_neighbour() {
         radio.run_for_ms(500);
         radio.crash(8);
         get_used_to_absence(&mut radio, 8);
+
         let unanswered = |radio: &Radio| radio.node(listener).standing(NodeIndex(8), Instant::ZERO).unanswered;
-        let (before, start_us) = (unanswered(&radio), radio.now_us());
+        let before = unanswered(&radio);
+        let start_us = radio.now_us();
         while unanswered(&radio) < before + 5 {
             radio.run_for_ms(10_000);
         }
@@ -188,13 +213,15 @@ fn a_member_that_was_overheard_is_probed_like_a_former_neighbour() {
 #[test]
 fn a_resting_node_polls_the_neighbour_whose_announcement_was_lost() {
     assert_mean_at_most(300, |seed| {
-        let mut radio = lossless_line(8, false, seed);
+        let mut radio = lossless_line(8, Hearing::Addressed, seed);
         get_used_to_absence(&mut radio, 7);
+
         link(&mut radio, 6, 7);
         radio.cuts_mut().add(6, 5);
         while !radio.node(6).is_settled() {
             radio.run_for_ms(100);
         }
+
         radio.run_for_ms(100);
         link(&mut radio, 5, 6);
         radio.fall_silent(30 * MINUTE_MS) / 1_000
@@ -208,16 +235,20 @@ fn a_peer_that_agrees_and_was_never_tried_can_be_the_only_link() {
         let mut sim = Sim::new(NODES, seed, CALM, Config::default());
         sim.keep_log();
         sim.run_for_ms(20_000);
+
         sim.partition(&[0]);
         broadcast(&mut sim, 1);
         sim.run_for_ms(10_000);
+
         let have_met = |pair| sim.log().iter().any(|sent| [(sent.from, sent.to), (sent.to, sent.from)].contains(&pair));
         let mut pairs = (1..NODES).flat_map(|node| (1..node).map(move |peer| (node, peer)));
         let (node, peer) = pairs.find(|pair| !have_met(*pair)).unwrap();
+
         // All others learn that the missing member agrees, and go quiet.
         sim.heal();
         sim.partition(&[node]);
         sim.run_for_ms(2 * MINUTE_MS);
+
         sim.cuts_mut().remove(node, peer);
         sim.cuts_mut().remove(peer, node);
         sim.fall_silent(24 * 60 * MINUTE_MS) / 1_000
@@ -227,12 +258,14 @@ fn a_peer_that_agrees_and_was_never_tried_can_be_the_only_link() {
 #[test]
 fn a_peer_that_agrees_and_was_out_of_range_can_become_the_only_link() {
     for_seeds(5, |seed| {
-        let mut radio = lossless_line(4, false, seed);
+        let mut radio = lossless_line(4, Hearing::Addressed, seed);
         get_used_to_absence(&mut radio, 3);
+
         // Node 0 loses its only neighbour, and misses that the others converge and go quiet.
         radio.partition(&[0]);
         link(&mut radio, 2, 3);
         radio.run_for_ms(60 * MINUTE_MS);
+
         // Its probes prefer node 1, which is lost, and node 3, which is not known to agree.
         link(&mut radio, 0, 2);
         radio.fall_silent(10 * MINUTE_MS);
@@ -251,11 +284,15 @@ fn a_node_that_cannot_reach_a_returning_member_soon_learns_of_it_from_the_others
             broadcast(&mut sim, 0);
             sim.run_for_ms(ms);
         }
+
         // The others converge, and their announcements to one node are lost.
         sim.heal();
         sim.partition(&[UNLUCKY]);
-        (0..UNLUCKY).for_each(|at| sim.with(at, |node, _| node.copy_now(RETURNING)));
+        for at in 0..UNLUCKY {
+            sim.with(at, |node, _| node.copy_now(RETURNING));
+        }
         sim.run_for_ms(500);
+
         for at in 0..UNLUCKY {
             sim.cuts_mut().remove(at, UNLUCKY);
             sim.cuts_mut().remove(UNLUCKY, at);
@@ -270,9 +307,10 @@ fn changes_are_cheap_once_the_nodes_expect_a_member_to_be_missing() {
     // The minutes between changes, and the limit for the messages of each.
     for (minutes, limit) in [(1, 170), (5, 370)] {
         assert_mean_at_most(limit, |seed| {
-            let mut radio = lossless_line(12, false, seed);
+            let mut radio = lossless_line(12, Hearing::Addressed, seed);
             get_used_to_absence(&mut radio, 11);
             radio.crash(11);
+
             let before = radio.counts().sent;
             for at in 0..4 {
                 write(&mut radio, at);
@@ -292,7 +330,8 @@ fn idle_nodes_in_range_of_each_other_send_little_more_than_their_probes() {
             broadcast(&mut sim, at);
             sim.run_for_ms(MINUTE_MS);
         }
-        messages_during(&mut sim, |sim| sim.run_for_ms(60 * MINUTE_MS))
+
+        sim.count_messages_for_ms(60 * MINUTE_MS)
     });
 }
 
@@ -303,13 +342,15 @@ fn polls_for_a_member_that_has_just_died_are_paced() {
         assert_mean_at_most(limit, |seed| {
             let mut sim = mesh(nodes, seed);
             sim.crash(nodes - 1);
-            let change = |_| {
-                messages_during(&mut sim, |sim| {
+
+            let mut messages = 0;
+            for _ in 0..changes {
+                messages = messages_during(&mut sim, |sim| {
                     broadcast(sim, 0);
                     sim.run_for_ms(1_000 * seconds);
-                })
-            };
-            (0..changes).map(change).fold(0, |_, messages| messages)
+                });
+            }
+            messages
         });
     }
 }
@@ -321,9 +362,11 @@ fn a_lost_push_does_not_wait_for_a_timer_that_has_backed_off() {
         sim.crash(2);
         broadcast(&mut sim, 0);
         sim.run_for_ms(10 * MINUTE_MS);
+
         sim.partition(&[0]);
         broadcast(&mut sim, 0);
         sim.run_for_ms(200);
+
         sim.heal();
         sim.converge(MINUTE_MS)
     });
@@ -332,7 +375,9 @@ fn a_lost_push_does_not_wait_for_a_timer_that_has_backed_off() {
 /// Makes 30 writes per second, on the nodes in turn.
 fn load_large_cluster(sim: &mut Sim, seconds: usize) {
     for step in 0..10 * seconds {
-        (0..3).for_each(|at| broadcast(sim, 1 + (3 * step + at) % (sim.len() - 1)));
+        for at in 0..3 {
+            broadcast(sim, 1 + (3 * step + at) % (sim.len() - 1));
+        }
         sim.run_for_ms(100);
     }
 }
@@ -350,6 +395,7 @@ fn a_node_of_a_large_cluster_that_is_behind_skips_no_exchange() {
         let mut sim = mesh(130, seed);
         sim.partition(&Vec::from_iter(0..20));
         load_large_cluster(&mut sim, 5);
+
         sim.heal();
         // The values that the nodes are missing, apart from the newest, after each of three seconds.
         let mut missing = 0;

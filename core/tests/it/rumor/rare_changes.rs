@@ -25,12 +25,17 @@ fn an_isolated_value_reaches_every_node_within_1500_ms() {
         for without in [&[][..], &[Rule::Cycle]] {
             let mut sim = quiet_cluster(seed);
             sim.switch_off(without);
-            let is_late = |value: &usize| {
-                broadcast(&mut sim, *value, *value);
+
+            let mut late = 0;
+            for value in 0..NODES {
+                broadcast(&mut sim, value, value);
                 sim.run_for_ms(1_500);
-                !sim.is_converged()
-            };
-            assert_eq!((0..NODES).filter(is_late).count() == 0, without.is_empty(), "without {without:?}");
+                if !sim.is_converged() {
+                    late += 1;
+                }
+            }
+
+            assert_eq!(late == 0, without.is_empty(), "without {without:?}");
         }
     });
 }
@@ -44,11 +49,15 @@ fn about_half_of_the_values_reach_the_survivors_of_ten_crashes_within_a_second()
     let mut late = 0;
     for seed in 0..RUNS {
         let mut sim = quiet_cluster(seed as u64);
-        (SURVIVORS..NODES).for_each(|at| sim.crash(at));
+        for at in SURVIVORS..NODES {
+            sim.crash(at);
+        }
         for value in 0..VALUES {
             broadcast(&mut sim, value % SURVIVORS, value);
             sim.run_for_ms(1_000);
-            late += usize::from(sim.nodes().any(|node| node.store().set.len() <= value));
+            if sim.nodes().any(|node| node.store().set.len() <= value) {
+                late += 1;
+            }
         }
     }
 
@@ -66,7 +75,7 @@ fn a_shorter_interval_also_advances_the_next_probe() {
     sim.run_for_ms(5_000);
 
     sim.ask(0, r#""type":"configure","gossip_interval_ms":100"#);
-    assert!(messages_during(&mut sim, |sim| sim.run_for_ms(1_000)) > 0);
+    assert!(sim.count_messages_for_ms(1_000) > 0);
 }
 
 #[test]
@@ -105,17 +114,21 @@ fn overwritten_and_deleted_keys_catch_up_within_7_s_of_a_heal() {
     );
 }
 
+/// Writes during a partition of `partition_us`, and asserts that all nodes have the writes within 7 s of the heal.
 fn check_catch_up(cluster: fn(u64) -> Sim, partition_us: fn(&mut Sim) -> u64, write: fn(&mut Sim, usize, usize)) {
     for_seeds(5, |seed| {
         let mut sim = cluster(seed);
         let mut order: Vec<usize> = (0..NODES).collect();
         order.sort_by_cached_key(|_| sim.rng.next());
+        // How many nodes are partitioned from the others, and how many write. With none apart, the nodes form a ring.
         let (apart, writers) = [(1, 1), (1, NODES), (12, NODES), (0, NODES)][seed as usize % 4];
         *sim.cuts_mut() =
             if apart > 0 { Cuts::sides(NODES, &order[..apart], false) } else { Cuts::ring(&order, 6, None) };
+
         let max_gap_ms = [8_000, 4_000, 2_000, 800, 200][seed as usize % 5];
         let heal_us = sim.now_us() + partition_us(&mut sim);
-        let (mut changes, mut values) = (0, 0);
+        let mut changes = 0;
+        let mut values = 0;
         while sim.now_us() < heal_us {
             let at = order[sim.rng.below(writers as u64) as usize];
             let before = sim.node(at).store().set.len();
@@ -125,8 +138,10 @@ fn check_catch_up(cluster: fn(u64) -> Sim, partition_us: fn(&mut Sim) -> u64, wr
             let next_us = sim.now_us() + 1_000 * sim.rng.below(max_gap_ms);
             sim.run_until(next_us.min(heal_us));
         }
+
         sim.heal();
-        println!("seed {seed}: {} ms", sim.converge(7_000));
+        let took_ms = sim.converge(7_000);
+        println!("seed {seed}: {took_ms} ms");
         assert!(sim.nodes().all(|node| node.store().set.len() == values));
     });
 }
@@ -150,11 +165,15 @@ fn a_node_that_waits_for_copies_does_not_wait_out_the_patience() {
 
         broadcast(&mut sim, 5, 3);
         let since = sim.with(5, |_, now| now.at);
-        let is_handed_over = |_| {
+        let mut is_handed_over = false;
+        for _ in 0..6 {
             sim.run_for_ms(100);
-            sim.with(5, |node, now| node.is_handed_over(now, since))
-        };
-        assert!((0..6).any(is_handed_over));
+            is_handed_over = sim.with(5, |node, now| node.is_handed_over(now, since));
+            if is_handed_over {
+                break;
+            }
+        }
+        assert!(is_handed_over);
     });
 }
 
@@ -163,12 +182,16 @@ fn a_dead_member_of_eight_costs_at_most_twice_the_bytes() {
     let [all, one_dead] = [8, 7].map(|alive| {
         let mut sim = Sim::new(8, 1, rumormill_sim::Links { loss: 0.2, ..CALM }, Config::default());
         sim.run_for_ms(60_000);
-        (alive..8).for_each(|at| sim.crash(at));
+        for at in alive..8 {
+            sim.crash(at);
+        }
+
         for value in 0..30 {
             broadcast(&mut sim, value % alive, value);
             sim.run_for_ms(60_000);
             assert!(sim.is_converged());
         }
+
         sim.traffic().iter().map(|traffic| traffic.addressed_bytes).sum::<u64>()
     });
     assert!(one_dead <= 2 * all, "{one_dead} bytes against {all}");
