@@ -84,6 +84,7 @@ fn modules_import_only_what_the_table_allows() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "\n{}\n`MAY_IMPORT` in this test lists the allowed imports", wrong.join("\n"));
 }
 
@@ -92,6 +93,7 @@ fn the_table_covers_every_module_and_has_no_cycles() {
     let modules: BTreeSet<String> = sources().iter().map(|source| source.module().to_owned()).collect();
     let rows: BTreeSet<String> = MAY_IMPORT.iter().map(|row| row.0.to_owned()).chain([CRATE_ROOT.to_owned()]).collect();
     assert_eq!(modules, rows);
+
     for (at, (module, allowed)) in MAY_IMPORT.iter().enumerate() {
         let above: Vec<&str> = MAY_IMPORT[..at].iter().map(|row| row.0).collect();
         for known in *allowed {
@@ -113,6 +115,7 @@ fn lower_layers_name_no_data_type_and_the_node_no_workload() {
         let found = source.tokens.iter().filter(|token| forbidden(&token.text));
         wrong.extend(found.map(|token| format!("{}:{}: names `{}`", source.path, token.line, token.text)));
     }
+
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
@@ -138,11 +141,13 @@ fn only_wire_defines_peer_message_encodings_and_sizes() {
         if !matches!(module, "node" | "engine" | "gossip" | "config") {
             continue;
         }
+
         // Code that measures part of a message depends on its encoding.
         let measures = source.tokens.iter().filter(|token| matches!(&*token.text, "length" | "Count"));
         wrong.extend(measures.map(|token| format!("{}:{}: measures by `{}`", source.path, token.line, token.text)));
         let texts = source.tokens.iter().filter(|token| token.is_text_of_json());
         wrong.extend(texts.map(|token| format!("{}:{}: has {}", source.path, token.line, token.text)));
+
         // The size functions in `config` take all their numbers from `wire`.
         let functions =
             source.tokens.windows(2).enumerate().filter(|(_, window)| {
@@ -156,6 +161,7 @@ fn only_wire_defines_peer_message_encodings_and_sizes() {
             wrong.extend(numbers.map(|token| format!("{}:{}: adds {}", source.path, token.line, token.text)));
         }
     }
+
     assert!(wrong.is_empty(), "\n{}\nSizes of messages are in wire/gossip/size.rs", wrong.join("\n"));
 }
 
@@ -170,10 +176,12 @@ fn gossip_exposes_no_internals() {
             .position(|window| window.iter().map(|token| &*token.text).eq(words.iter().copied()));
         place.map(|at| &front.tokens[at..])
     };
+
     assert!(
         at(&["pub", "mod"]).is_none() && at(&["pub", ")", "mod"]).is_none(),
         "gossip's submodules should be private"
     );
+
     let body = at(&["struct", "Gossip"]).expect("`Gossip` exists").iter().take_while(|token| token.text != "}");
     let open: Vec<usize> = body.filter(|token| token.text == "pub").map(|token| token.line).collect();
     assert!(open.is_empty(), "gossip/mod.rs:{open:?}: the fields of `Gossip` should be private");
@@ -203,6 +211,7 @@ fn files_of_a_module_have_no_import_cycles() {
         let parts: BTreeSet<&str> = files.iter().filter_map(|source| source.part(module)).collect();
         let front = files.iter().find(|source| source.part(module).is_none()).expect("the module has a root file");
         let exported = front.exported(&parts);
+
         let mut known: BTreeMap<&str, BTreeSet<&str>> = parts.iter().map(|part| (*part, BTreeSet::new())).collect();
         for source in &files {
             let Some(part) = source.part(module) else { continue };
@@ -211,6 +220,7 @@ fn files_of_a_module_have_no_import_cycles() {
                 known.entry(part).or_default().extend(other.filter(|other| *other != part));
             }
         }
+
         // Remove files without remaining dependencies until only cycles are left.
         while let Some(free) = known.iter().find(|(_, others)| others.is_empty()).map(|(part, _)| *part) {
             known.remove(free);
@@ -218,6 +228,7 @@ fn files_of_a_module_have_no_import_cycles() {
                 others.remove(free);
             }
         }
+
         assert!(known.is_empty(), "`{module}` should have no import cycle: {known:?}");
     }
 }
@@ -248,6 +259,7 @@ fn paths_are_found_in_any_syntax() {
         use crate::causality::Dot;
         "##,
     );
+
     let names: Vec<String> = source.paths_out().into_iter().map(|path| path.0).collect();
     let expected = ["wire", "id", "node", "client", "config", "stats", "output", "replicated", "causality"];
     assert_eq!(names, expected);
@@ -294,6 +306,7 @@ fn read_sources() -> Vec<Source> {
             }
         }
     }
+
     assert!(!sources.is_empty());
     sources
 }
@@ -332,7 +345,9 @@ impl Source {
     fn with_flat_map(mut self) -> Option<Self> {
         if self.path.starts_with("replicated/map") {
             self.path = self.path.replace("keyspace/", "");
-            while let Some(at) = self.tokens.windows(2).position(|it| it[0].text == "keyspace" && it[1].text == "::") {
+            while let Some(at) =
+                self.tokens.windows(2).position(|pair| pair[0].text == "keyspace" && pair[1].text == "::")
+            {
                 self.tokens.drain(at..at + 2);
             }
         }
@@ -495,6 +510,7 @@ fn tokens(text: &str) -> Vec<Token> {
                 len
             }
         };
+
         if matches!(first, '"' | 'r') && rest[..len].ends_with(['"', '#']) {
             tokens.push(Token { text: rest[..len].to_owned(), line });
         }

@@ -76,9 +76,10 @@ impl Recorded {
         if !self.is_compact || self.node.next_peer().is_none() {
             return Machine::poll_transmit(&mut self.node, now, line);
         }
+
         let mut message = Vec::new();
-        let max = self.node.config().max_message_bytes - 16;
-        let to = self.node.poll_compact(now, max, &mut message).expect("a `Vec` is never full")?;
+        let max_bytes = self.node.config().max_message_bytes - 16;
+        let to = self.node.poll_compact(now, max_bytes, &mut message).expect("a `Vec` is never full")?;
         let me = self.node.member().expect("the node has peers");
         Frame::put(me.id(me.me()), &message, line);
         Some(Transmit::Gossip(to))
@@ -156,12 +157,15 @@ impl Run {
         let cluster = Cluster::vacant((0..=NODES).map(|at| format!("n{at}")), HOSTILE, seed);
         let mut run = Self { cluster, hash: Rc::clone(hash), rng: Rng(seed), seed, asked: 0 };
         run.cluster.let_members_change();
+
         for at in 0..=NODES {
             if run.is_durable() {
                 run.cluster.set_disk(at, Disk::new(30_000, seed ^ at as u64));
             }
         }
-        (0..NODES).for_each(|at| run.start(at));
+        for at in 0..NODES {
+            run.start(at);
+        }
         run
     }
 
@@ -180,10 +184,12 @@ impl Run {
             1 => Strategy::Relay,
             _ => Strategy::ALL[at % 2],
         };
+
         let config = Config { strategy, durable: self.is_durable(), events: true, ..Config::default() };
         let is_compact = (self.seed / SAMPLES as u64 + at as u64).is_multiple_of(3);
         let list = if at < NODES { r#""n0","n1","n2","n3""# } else { r#""n4""# };
         let hash = Rc::clone(&self.hash);
+
         self.cluster.start(at, |seat| {
             let mut node = Node::with_limits(seat.config(config), limits()).unwrap();
             let body = format!(r#"{{"type":"init","msg_id":1,"node_id":"{}","node_ids":[{list}]}}"#, seat.id);
@@ -203,7 +209,8 @@ impl Run {
 
     fn operate(&mut self) {
         let at = self.rng.below(NODES as u64) as usize;
-        let (key, value) = (self.rng.below(6), self.asked);
+        let key = self.rng.below(6);
+        let value = self.asked;
         let body = match self.rng.below(24) {
             0..=5 => format!(r#""type":"broadcast","message":{value}"#),
             6 => format!(r#""type":"broadcast","message":"text {value}""#),
@@ -234,7 +241,7 @@ impl Run {
             3 => self.cluster.mute(&[at, 0]),
             4..=6 => self.cluster.heal(),
             7 => self.cluster.with_disk(at, |disk| disk.set_condition(Condition::Full)),
-            8 => (0..NODES).for_each(|at| self.cluster.with_disk(at, |disk| disk.set_condition(Condition::Works))),
+            8 => self.repair_disks(),
             9 if self.members_change() => {
                 self.start(NODES);
                 self.ask(at, r#""type":"join","node_id":"n4""#);
@@ -245,15 +252,24 @@ impl Run {
         }
     }
 
+    fn repair_disks(&mut self) {
+        for at in 0..NODES {
+            self.cluster.with_disk(at, |disk| disk.set_condition(Condition::Works));
+        }
+    }
+
     fn go(mut self) {
         for _ in 0..12 {
-            (0..5).for_each(|_| self.operate());
+            for _ in 0..5 {
+                self.operate();
+            }
             let ms = self.rng.below(400);
             self.cluster.run_for_ms(ms);
             self.disturb();
         }
+
         self.cluster.heal();
-        (0..NODES).for_each(|at| self.cluster.with_disk(at, |disk| disk.set_condition(Condition::Works)));
+        self.repair_disks();
         self.cluster.run_for_ms(4_000);
     }
 }
@@ -266,9 +282,12 @@ fn limits() -> Limits {
 fn messages_and_log_batches_are_byte_identical() {
     let hashes: [u64; SAMPLES] = std::array::from_fn(|sample| {
         let hash = Hash::shared();
-        (sample as u64..SEEDS).step_by(SAMPLES).for_each(|seed| Run::new(seed, &hash).go());
+        for seed in (sample as u64..SEEDS).step_by(SAMPLES) {
+            Run::new(seed, &hash).go();
+        }
         let Hash(hash) = *hash.borrow();
         hash
     });
+
     assert!(hashes == EXPECTED, "the hashes are now {hashes:#018x?}");
 }

@@ -44,31 +44,27 @@ pub(super) struct Command {
     ttl_ms: Option<u64>,
 }
 
-fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
-    choices[rng.below(choices.len() as u64) as usize]
-}
-
 fn random_key(rng: &mut Rng, prefix: &str) -> Key<'static> {
-    let (database, suffix) = pick(rng, &[(0, b'0'), (0, b'0'), (0, 0xff), (1, b'0')]);
+    let (database, suffix) = rng.pick(&[(0, b'0'), (0, b'0'), (0, 0xff), (1, b'0')]);
     Key::new(database, &[prefix.as_bytes(), &[suffix]].concat()).into_owned()
 }
 
 impl Command {
     pub(super) fn random(rng: &mut Rng) -> Self {
-        let (family, prefix) = pick(rng, &FAMILIES);
+        let (family, prefix) = rng.pick(&FAMILIES);
         Self {
             family: match rng.below(20) {
-                0 => pick(rng, &FAMILIES).0,
+                0 => rng.pick(&FAMILIES).0,
                 1..6 => Family::AnyType,
                 _ => family,
             },
             choice: rng.below(8),
             key: random_key(rng, prefix),
             other_key: random_key(rng, prefix),
-            name: pick(rng, &NAMES),
-            value: pick(rng, &VALUES),
-            number: pick(rng, &[-2, 0, 1, 1, 3, 40, 1 << 40, i64::MAX]),
-            ttl_ms: pick(rng, &TTLS_MS),
+            name: rng.pick(&NAMES),
+            value: rng.pick(&VALUES),
+            number: rng.pick(&[-2, 0, 1, 1, 3, 40, 1 << 40, i64::MAX]),
+            ttl_ms: rng.pick(&TTLS_MS),
         }
     }
 

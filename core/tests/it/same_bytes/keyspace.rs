@@ -142,7 +142,7 @@ impl Run {
         }
 
         // A node stays silent until its first request.
-        self.with(at, |member, now| member.read_key(now, Value::Int(0)).is_ok());
+        self.with(at, |member, now| _ = member.read_key(now, Value::Int(0)));
     }
 
     fn with<T>(&mut self, at: usize, call: impl FnOnce(&mut Member<Heap>, Now) -> T) -> T {
@@ -186,7 +186,7 @@ impl Run {
 
     /// Executes one of the operations that level 0 also has.
     fn execute(&mut self, at: usize) {
-        let name = ["p", "q", "string0"][self.rng.below(3) as usize];
+        let name = self.rng.pick(&["p", "q", "string0"]);
         let number = self.rng.below(4) as i64;
         let operation = match self.rng.below(12) {
             0 | 1 => Operation::Put { key: Value::Int(number), value: Value::Text(name), ttl_ms: None },
@@ -231,7 +231,9 @@ impl Run {
             self.record(&(key.as_str(), view.slot_of(&key), commands::describe(&view, &key)));
             kinds.extend(view.get(&key).map(|found| found.kind()));
         }
-        view.expiring_keys().for_each(|key| self.record(&key.as_str()));
+        for key in view.expiring_keys() {
+            self.record(&key.as_str());
+        }
 
         let map = &member.store().map;
         let stats = member.deletion_stats();
@@ -258,7 +260,9 @@ impl Run {
     }
 
     fn switch_level(&mut self) {
-        (0..12).for_each(|request| self.execute(request % NODES));
+        for request in 0..12 {
+            self.execute(request % NODES);
+        }
         self.cluster.run_for_ms(10_000);
         for at in 0..NODES {
             assert_eq!(self.member(at).feature_level(), self.sample.level, "{:?}", self.sample);
@@ -323,7 +327,9 @@ impl Run {
     fn write_keys(&mut self, prefix: &str, batch: usize, ttl_ms: Option<u64>) -> Option<Receipt> {
         self.transact(0, &mut |transaction| {
             let deadline_ms = ttl_ms.map(|ttl_ms| transaction.now_ms() + ttl_ms);
-            batch_of_keys(prefix, batch).for_each(|key| transaction.set(&key, &[b'v'; 60], deadline_ms));
+            for key in batch_of_keys(prefix, batch) {
+                transaction.set(&key, &[b'v'; 60], deadline_ms);
+            }
             transaction.needed_space().to_string()
         })
     }
@@ -356,7 +362,9 @@ impl Run {
         self.operate(ABSENT, 20);
         self.inspect(0);
 
-        (0..12).for_each(|batch| self.delete_keys("filler", batch));
+        for batch in 0..12 {
+            self.delete_keys("filler", batch);
+        }
         self.cluster.run_for_ms(2_000);
         self.cluster.heal();
         if self.sample.is_durable {

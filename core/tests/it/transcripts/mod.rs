@@ -38,9 +38,12 @@ impl<S: Application> Script<S> {
         let config = Config { strategy, max_message_bytes: 2_048, ..Config::default() };
         let mut script = Self { cluster, log: SharedLog::default(), config, limits };
         script.cluster.let_members_change();
-        (0..nodes).for_each(|at| script.start(at));
+        for at in 0..nodes {
+            script.start(at);
+        }
         script.cluster.fall_silent(QUIET_TIMEOUT_MS);
         script.log.borrow_mut().lines.clear();
+
         let start_us = script.cluster.now_us();
         for line in lines {
             script.log.borrow_mut().lines.push(Line::Text((*line).to_owned()));
@@ -48,6 +51,7 @@ impl<S: Application> Script<S> {
                 script.execute(&Vec::from_iter(command.split_whitespace()));
             }
         }
+
         // Deliver the messages in flight, so that they do not count as lost.
         let end = script.log.borrow().lines.len();
         script.cluster.run_for_ms(1_000);
@@ -78,7 +82,7 @@ impl<S: Application> Script<S> {
                 self.cluster.cuts_mut().remove(index(other), index(one));
             }
             ["heal"] => self.cluster.heal(),
-            ["run"] => drop(self.cluster.fall_silent(QUIET_TIMEOUT_MS)),
+            ["run"] => _ = self.cluster.fall_silent(QUIET_TIMEOUT_MS),
             ["run", time] => self.cluster.run_for_ms(milliseconds(time)),
             ["skip", time] => {
                 let first = self.log.borrow().lines.len();
@@ -90,7 +94,9 @@ impl<S: Application> Script<S> {
     }
 
     fn start(&mut self, at: usize) {
-        let (config, limits, log) = (self.config, self.limits, Rc::clone(&self.log));
+        let config = self.config;
+        let limits = self.limits;
+        let log = Rc::clone(&self.log);
         self.cluster.start(at, |mut seat| {
             // With fixed storage, only a node that has started many times collects its earlier changes.
             seat.life += 100;
@@ -104,7 +110,8 @@ impl<S: Application> Script<S> {
 
     /// Runs until the wait is over.
     fn wait(&mut self, node: &str, name: &'static str, is_over: observed::IsOver<S>, on: &str) {
-        let (at, end_us) = (index(node), self.cluster.now_us() + 1_000 * QUIET_TIMEOUT_MS);
+        let at = index(node);
+        let end_us = self.cluster.now_us() + 1_000 * QUIET_TIMEOUT_MS;
         self.cluster.with(at, |node, _| node.wait = Some(Wait { name, is_over, stay_on: on.to_owned() }));
         while self.cluster.node(at).wait.is_some() {
             self.cluster.step(end_us).expect("the wait should end");
@@ -135,6 +142,7 @@ fn transcribe(text: &str) -> String {
     let [">", "cluster", nodes, ref options @ ..] = Vec::from_iter(lines[first].split_whitespace())[..] else {
         panic!("the first command should be `cluster`");
     };
+
     let nodes = number(nodes) as usize;
     let output = match options {
         [] => Script::<Heap>::run(nodes, Strategy::Rumor, support::limits(nodes), rest),
@@ -154,11 +162,16 @@ fn every_script_produces_its_recorded_messages() {
     let paths = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     let paths = Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|extension| extension == "txt")));
     assert!(!paths.is_empty());
-    let differs = |path: &&PathBuf| {
+
+    let mut changed = Vec::new();
+    for path in &paths {
         let check = || expect_test::expect_file![path].assert_eq(&transcribe(&fs::read_to_string(path).unwrap()));
-        std::panic::catch_unwind(check).is_err()
-    };
-    let changed = Vec::from_iter(paths.iter().filter(differs).filter_map(|path| path.file_name()));
+        let outcome = std::panic::catch_unwind(check);
+        if outcome.is_err() {
+            changed.push(path.file_name().unwrap());
+        }
+    }
+
     assert!(changed.is_empty(), "{changed:?} differ. Run this test with UPDATE_EXPECT=1, and review the git diff");
 }
 

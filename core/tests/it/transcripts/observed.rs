@@ -101,13 +101,20 @@ impl<S: Application> Observed<S> {
 
     /// Does what a program does after an input, before it polls messages.
     fn end_input(&mut self, now: Now) {
-        if let Some(wait) = self.wait.take_if(|wait| (wait.is_over)(&mut self.member, now, &[&wait.stay_on])) {
-            self.record(now, &format!("{} returns true", wait.name));
+        if let Some(wait) = &self.wait {
+            let name = wait.name;
+            let is_over = (wait.is_over)(&mut self.member, now, &[&wait.stay_on]);
+            if is_over {
+                self.wait = None;
+                self.record(now, &format!("{name} returns true"));
+            }
         }
+
         let converged_on = self.member.is_settled().then(|| self.member.digest());
-        if std::mem::replace(&mut self.converged_on, converged_on) != converged_on && converged_on.is_some() {
+        if converged_on.is_some() && converged_on != self.converged_on {
             self.record(now, "has converged");
         }
+        self.converged_on = converged_on;
     }
 }
 
@@ -125,6 +132,7 @@ impl<S: Application> Machine for Observed<S> {
         if !self.is_sending {
             self.end_input(now);
         }
+
         let cause = self.member.next_cause();
         let sent = Machine::poll_transmit(&mut self.member, now, line);
         self.is_sending = sent.is_some();

@@ -48,10 +48,11 @@ fn change(cluster: &mut Sim, at: usize, op: u64) {
     cluster.with(at, |node, now| node.update(now, change)).unwrap();
 }
 
-fn ends_equal(cluster: &mut Sim, seed: u64, silent_within_ms: u64) {
+fn assert_ends_equal(cluster: &mut Sim, seed: u64, silent_within_ms: u64) {
     cluster.links_mut().loss = 0.0;
     cluster.converge(60_000);
     cluster.fall_silent(silent_within_ms);
+
     let first = State::of(cluster.node(0));
     assert!(cluster.nodes().all(|node| State::of(node) == first), "seed {seed}");
     assert!(cluster.nodes().all(|node| node.is_settled() && node.stats().malformed_lines == 0), "seed {seed}");
@@ -62,6 +63,7 @@ fn ends_equal(cluster: &mut Sim, seed: u64, silent_within_ms: u64) {
 fn survive(seed: u64, strategy: Strategy, loss: f64, max: usize) -> u64 {
     let make = |seat: Seat<'_>| speaker(seat, strategy, max);
     let mut cluster = Sim::new(5, links(loss), reseed(seed), make);
+
     for op in 0..60 {
         change(&mut cluster, (op * 7 + seed) as usize % 5, op);
         cluster.run_for_ms(100 + (op * 37 + seed) % 300);
@@ -72,7 +74,8 @@ fn survive(seed: u64, strategy: Strategy, loss: f64, max: usize) -> u64 {
             _ => {}
         }
     }
-    ends_equal(&mut cluster, seed, 300_000);
+
+    assert_ends_equal(&mut cluster, seed, 300_000);
     assert!(cluster.take_longest() <= max + cluster.node(0).frame_len(), "seed {seed}");
     cluster.nodes().map(|node| node.stats().other_views).sum()
 }
@@ -88,7 +91,9 @@ fn compact_nodes_converge_under_faults_and_go_quiet() {
 #[test]
 fn compact_nodes_converge_with_20_percent_loss() {
     assert!(Config::default().min_compact_bytes(&LIMITS) <= RADIO_BYTES);
-    let _: u64 = (0..40).map(|seed| survive(seed, Strategy::Rumor, 0.2, RADIO_BYTES)).sum();
+    for seed in 0..40 {
+        survive(seed, Strategy::Rumor, 0.2, RADIO_BYTES);
+    }
 }
 
 #[test]
@@ -102,11 +107,15 @@ fn sensors_and_processes_converge_through_a_gateway() {
             // A sensor reads only the compact form, and a process only lines.
             Speaker::new(member, if is_sensor(seat.id) { |_| true } else { |id| id.starts_with('s') }, 1 << 10)
         };
-        (0..ids.len()).for_each(|at| cluster.start(at, make));
+        for at in 0..ids.len() {
+            cluster.start(at, make);
+        }
+
         for (one, other) in (1..3).flat_map(|process| (3..8).map(move |sensor| (process, sensor))) {
             cluster.cuts_mut().add(one, other);
             cluster.cuts_mut().add(other, one);
         }
+
         for op in 0..40 {
             change(&mut cluster, (op * 5 + seed) as usize % 8, op);
             cluster.run_for_ms(200);
@@ -114,8 +123,9 @@ fn sensors_and_processes_converge_through_a_gateway() {
                 cluster.start((op + seed) as usize % 8, make);
             }
         }
+
         // Sensors and processes cannot reach each other, so agreement spreads through the gateway.
-        ends_equal(&mut cluster, seed, 60_000);
+        assert_ends_equal(&mut cluster, seed, 60_000);
     }
 }
 
@@ -126,6 +136,7 @@ fn ranks_follow_a_join_and_a_leave() {
         let mut cluster = Sim::vacant(ids, links(0.1), reseed(seed));
         cluster.let_members_change();
         let config = Config { strategy, ..Config::default() };
+
         for at in 0..ids.len() {
             cluster.start(at, |seat| {
                 // The first three start as a cluster, and the others alone.
@@ -135,21 +146,39 @@ fn ranks_follow_a_join_and_a_leave() {
                 Speaker::new(joined.unwrap(), |_| true, 1 << 10)
             });
         }
+
         for (op, joins) in (0..).zip(&ids[3..]) {
             cluster.with(op, |node, now| node.admit(now, joins)).unwrap();
             change(&mut cluster, op, op as u64);
             cluster.run_for_ms(5_000);
             change(&mut cluster, op + 3, op as u64 + 10);
         }
+
         cluster.run_for_ms(20_000);
         assert!(cluster.nodes().all(|node| node.members().count() == 6), "seed {seed}: {}", cluster.summary());
+
         cluster.with(1, |node, now| node.leave(now)).unwrap();
         change(&mut cluster, 5, 20);
         cluster.run_for_ms(20_000);
         cluster.crash(1);
-        ends_equal(&mut cluster, seed, 300_000);
+
+        assert_ends_equal(&mut cluster, seed, 300_000);
         assert!(cluster.nodes().all(|node| node.members().eq(["a", "b", "c", "e", "f"])), "seed {seed}");
     }
+}
+
+/// A message in the compact form, between the members with these indices.
+struct Message {
+    from: usize,
+    to: usize,
+    bytes: Vec<u8>,
+}
+
+/// The length of a message in both forms.
+#[derive(Debug, PartialEq)]
+struct Lengths {
+    json: usize,
+    compact: usize,
 }
 
 /// Members whose messages are delivered without delay.
@@ -173,7 +202,8 @@ impl Calm {
     /// Delivers messages and advances time until all members have converged.
     fn fall_silent(&mut self) {
         for turn in 0.. {
-            if self.pass().is_empty() && self.members.iter().all(Member::is_settled) {
+            let delivered = self.deliver_all();
+            if delivered == 0 && self.members.iter().all(Member::is_settled) {
                 return;
             }
             assert!(turn < 1_000, "{:?}", self.members);
@@ -185,7 +215,9 @@ impl Calm {
     fn wait(&mut self) {
         let due = self.members.iter().filter_map(Member::poll_timeout).map(|wakeup| wakeup.at).min();
         self.now.at = due.unwrap_or(self.now.at).max(self.now.at);
-        self.members.iter_mut().for_each(|member| member.handle_timeout(self.now));
+        for member in &mut self.members {
+            member.handle_timeout(self.now);
+        }
     }
 
     /// Makes a change, and waits until the member has a message to send.
@@ -196,47 +228,47 @@ impl Calm {
         }
     }
 
-    /// Delivers all pending messages and those they trigger. Returns the messages.
-    fn pass(&mut self) -> Vec<(usize, usize, Vec<u8>)> {
-        let mut all = Vec::new();
-        // Messages are delivered in the order in which they were sent.
-        while let Some((from, to, message)) = self.next() {
+    /// Delivers all pending messages and those they trigger, in the order in which they were sent. Returns their
+    /// number.
+    fn deliver_all(&mut self) -> usize {
+        let mut delivered = 0;
+        while let Some(Message { from, to, bytes }) = self.next() {
             let id = self.members[from].id(self.members[from].me()).to_owned();
-            self.members[to].handle_compact(self.now, &id, &message).unwrap();
-            all.push((from, to, message));
-            assert!(all.len() < 1_000, "{:?}", self.members);
+            self.members[to].handle_compact(self.now, &id, &bytes).unwrap();
+            delivered += 1;
+            assert!(delivered < 1_000, "{:?}", self.members);
         }
-        all
+        delivered
     }
 
-    fn next(&mut self) -> Option<(usize, usize, Vec<u8>)> {
+    fn next(&mut self) -> Option<Message> {
         let ids: Vec<String> = self.members.iter().map(|member| member.id(member.me()).to_owned()).collect();
         for (from, member) in self.members.iter_mut().enumerate() {
             let mut message = Vec::new();
             if let Some(to) = member.poll_compact(self.now, 1 << 16, &mut message).unwrap() {
                 let to = ids.iter().position(|id| id == member.id(to)).unwrap();
-                return Some((from, to, message));
+                return Some(Message { from, to, bytes: message });
             }
         }
         None
     }
 
-    /// The length of the next message of a member in both forms: in JSON, and compact.
-    fn lengths(&self, at: usize) -> (usize, usize) {
-        let (mut line, mut message) = (Vec::new(), Vec::new());
+    /// The lengths of the next message of a member.
+    fn lengths(&self, at: usize) -> Lengths {
+        let mut line = Vec::new();
+        let mut message = Vec::new();
         let sent = self.members[at].clone().poll_transmit(self.now, &mut line).unwrap();
         assert!(matches!(sent, Some(Transmit::Gossip(_))));
         self.members[at].clone().poll_compact(self.now, 1 << 16, &mut message).unwrap().unwrap();
-        (line.len(), message.len())
+        Lengths { json: line.len(), compact: message.len() }
     }
 }
 
-/// Compares messages with a block of `docs/internals/wire.md`.
-fn assert_golden(name: &str, messages: &[(usize, usize, Vec<u8>)]) {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!(" {byte:02x}")).collect::<String>();
-    let line =
-        |(from, to, message): &(usize, usize, Vec<u8>)| format!("n{} to n{}:{}\n", from + 1, to + 1, hex(message));
-    let written: String = messages.iter().map(line).collect();
+/// Compares a message with a block of `docs/internals/wire.md`.
+fn assert_golden(name: &str, Message { from, to, bytes }: &Message) {
+    let hex: String = bytes.iter().map(|byte| format!(" {byte:02x}")).collect();
+    let written = format!("n{} to n{}:{hex}\n", from + 1, to + 1);
+
     let document = include_str!("../../../../docs/internals/wire.md");
     let block = document.split(&format!("```golden {name}\n")).nth(1).and_then(|rest| rest.split("```").next());
     assert!(block == Some(&written), "docs/internals/wire.md, golden {name}, should be:\n{written}");
@@ -246,14 +278,15 @@ fn assert_golden(name: &str, messages: &[(usize, usize, Vec<u8>)]) {
 fn messages_match_the_documentation() {
     let mut calm = Calm::new(3, Strategy::Rumor);
     calm.change(0, Change::Broadcast(Value::Int(42)));
-    assert_golden("compact value", &[calm.next().unwrap()]);
+    assert_golden("compact value", &calm.next().unwrap());
+
     calm.fall_silent();
     calm.change(1, Change::Write { key: Value::Text("k"), value: Value::Int(-5) });
-    assert_golden("compact write", &[calm.next().unwrap()]);
+    assert_golden("compact write", &calm.next().unwrap());
 
     let mut calm = Calm::new(3, Strategy::Relay);
     calm.change(1, Change::Add(300));
-    assert_golden("compact uplink", &[calm.next().unwrap()]);
+    assert_golden("compact uplink", &calm.next().unwrap());
 
     // A node that has not heard from any peer names all nodes by id.
     let mut first = Calm { members: Vec::new(), now: Now::monotonic_ms(0) };
@@ -262,30 +295,32 @@ fn messages_match_the_documentation() {
     first.members[0].update(first.now, Change::Broadcast(Value::Int(42))).unwrap();
     let mut message = Vec::new();
     let to = first.members[0].poll_compact(first.now, 1 << 10, &mut message).unwrap().unwrap();
-    assert_golden("compact first", &[(0, to.0 as usize, message)]);
+    assert_golden("compact first", &Message { from: 0, to: to.at(), bytes: message });
 }
 
 #[test]
 fn message_sizes_are_stable() {
     let mut calm = Calm::new(3, Strategy::Rumor);
     calm.change(0, Change::Broadcast(Value::Int(42)));
-    assert_eq!(calm.lengths(0), (214, 37), "3 nodes, one value");
+    assert_eq!(calm.lengths(0), Lengths { json: 214, compact: 37 }, "3 nodes, one value");
 
     let mut calm = Calm::new(25, Strategy::Rumor);
     for at in 0..25 {
         calm.change(at, Change::Broadcast(Value::Int(at as i64)));
         calm.fall_silent();
     }
+
     calm.change(3, Change::Broadcast(Value::Int(99)));
-    assert_eq!(calm.lengths(3), (262, 46), "25 nodes, one value and five rows of the digest");
-    calm.pass();
+    assert_eq!(calm.lengths(3), Lengths { json: 262, compact: 46 }, "25 nodes, one value and five rows of the digest");
+    calm.deliver_all();
+
     // The first value is sent immediately, and the others an interval later.
     for value in 100..150 {
         calm.members[3].update(calm.now, Change::Broadcast(Value::Int(value))).unwrap();
     }
-    calm.pass();
+    calm.deliver_all();
     while calm.members[3].next_peer().is_none() {
         calm.wait();
     }
-    assert_eq!(calm.lengths(3), (522, 152), "25 nodes, 50 values");
+    assert_eq!(calm.lengths(3), Lengths { json: 522, compact: 152 }, "25 nodes, 50 values");
 }

@@ -2,9 +2,9 @@
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Config, Node, Now, Strategy};
-
 use rumormill_sim::Machine as _;
 
+/// A node of the cluster `n1` to `n3`, with its clock.
 struct Driven {
     node: Node<Heap>,
     now_ms: u64,
@@ -17,10 +17,10 @@ impl Driven {
 
     fn with(id: &str, strategy: Strategy) -> Self {
         let mut node = Node::new(Config { strategy, incarnation: 7, seed: 1, ..Config::default() }).unwrap();
-        let init = format!(
-            r#"{{"src":"c0","dest":"{id}","body":{{"type":"init","msg_id":1,"node_id":"{id}","node_ids":["n1","n2","n3"]}}}}"#
-        );
+        let body = format!(r#"{{"type":"init","msg_id":1,"node_id":"{id}","node_ids":["n1","n2","n3"]}}"#);
+        let init = format!(r#"{{"src":"c0","dest":"{id}","body":{body}}}"#);
         node.handle_line(Now::monotonic_ms(0), init.as_bytes()).unwrap();
+
         let mut driven = Self { node, now_ms: 0 };
         assert_eq!(driven.drain().len(), 1);
         driven
@@ -36,6 +36,7 @@ impl Driven {
         self.drain()
     }
 
+    /// Sends a client request, and returns the messages that follow the reply.
     fn ask(&mut self, body: &str) -> Vec<String> {
         let lines = self.line(&format!(r#"{{"src":"c1","dest":"n1","body":{{{body},"msg_id":9}}}}"#));
         assert!(lines[0].contains("_ok"));
@@ -97,8 +98,10 @@ fn a_superseded_write_is_skipped_and_agreement_reported() {
     assert_eq!(node.ask(r#""type":"write","key":"k","value":"old""#).len(), 2);
     assert_eq!(node.ask(r#""type":"write","key":"k","value":"new""#).len(), 0);
     assert_eq!(node.wait().len(), 2, "the second write should be pushed");
+
     let asked = node.wait();
     assert_golden("write", &asked);
+
     let receiver = if asked[0].contains(r#""dest": "n2""#) { "n2" } else { "n3" };
     let mut peer = Driven::new(receiver);
     let answer = peer.line(&asked[0]);
@@ -119,27 +122,30 @@ fn a_deletion_matches_the_documentation() {
 fn delivered(to: &mut Driven, at_ms: u64, lines: &[String], id: &str) -> Vec<String> {
     to.now_ms = at_ms;
     let dest = format!(r#""dest": "{id}""#);
-    let mine: Vec<&String> = lines.iter().filter(|line| line.contains(&dest)).collect();
-    mine.into_iter().flat_map(|line| to.line(line)).collect()
+    let mut output = Vec::new();
+    for line in lines.iter().filter(|line| line.contains(&dest)) {
+        output.extend(to.line(line));
+    }
+    output
 }
 
 /// Returns all messages, in order, until the nodes are quiescent. Each message takes 100 ms.
 fn until_silent(nodes: &mut [Driven; 3], output: Vec<String>) -> Vec<(u64, String)> {
-    let mut under_way: Vec<(u64, String)> = output.into_iter().map(|line| (100, line)).collect();
+    let mut in_flight: Vec<(u64, String)> = output.into_iter().map(|line| (100, line)).collect();
     let mut all = Vec::new();
     loop {
         let timers = nodes.iter().filter_map(|node| Some(node.node.poll_timeout()?.at.as_micros().div_ceil(1_000)));
-        let Some(at_ms) = timers.chain(under_way.iter().map(|(at_ms, _)| *at_ms)).min() else { return all };
+        let Some(at_ms) = timers.chain(in_flight.iter().map(|(at_ms, _)| *at_ms)).min() else { return all };
         assert!(at_ms < 20_000);
-        let (due, later) = under_way.into_iter().partition(|(due_ms, _)| *due_ms <= at_ms);
-        under_way = later;
-        let due: Vec<String> = Vec::into_iter(due).map(|(_, line)| line).collect();
+
+        let due: Vec<String> = in_flight.extract_if(.., |(due_ms, _)| *due_ms <= at_ms).map(|(_, line)| line).collect();
+
         for (node, id) in nodes.iter_mut().zip(["n1", "n2", "n3"]) {
             let mut lines = delivered(node, at_ms, &due, id);
             node.now_ms = at_ms;
             node.node.handle_timeout(node.now());
             lines.extend(node.drain());
-            under_way.extend(lines.iter().map(|line| (at_ms + 100, line.clone())));
+            in_flight.extend(lines.iter().map(|line| (at_ms + 100, line.clone())));
             all.extend(lines.into_iter().map(|line| (at_ms, line)));
         }
     }
@@ -151,12 +157,14 @@ fn a_relay_exchange_matches_the_documentation() {
     let client = r#"{"src":"c1","dest":"n2","body":{"type":"broadcast","message":42,"msg_id":9}}"#;
     let uplink = nodes[1].line(client)[1..].to_vec();
     assert_golden("uplink", &uplink);
+
     let output = until_silent(&mut nodes, uplink);
     let at = |at_ms: u64| -> Vec<String> {
         output.iter().filter(|(reported_ms, _)| *reported_ms == at_ms).map(|(_, line)| line.clone()).collect()
     };
     let mut moments: Vec<u64> = output.iter().map(|(at_ms, _)| *at_ms).collect();
     moments.dedup();
+
     for (name, at_ms) in ["flush", "session", "view", "acknowledgement", "stable"].iter().zip(&moments) {
         assert_golden(name, &at(*at_ms));
     }
