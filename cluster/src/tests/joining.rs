@@ -115,8 +115,9 @@ async fn a_departed_seed_is_dialed_with_backoff_unless_it_is_the_only_one() {
             dials.push(connection);
         }
 
-        // Two members dial, either every 2 s, or after a backoff of more than 11 s.
-        let expected = if seeds.len() == 1 { 50..=62 } else { 2..=12 };
+        // Two members dial, either every 2 s, or after a backoff of more than 11 s. An idle member skips three ticks of
+        // 250 ms, so a dial can be that late, which leaves each member at least 21 dials in the minute.
+        let expected = if seeds.len() == 1 { 42..=62 } else { 2..=12 };
         assert!(expected.contains(&dials.len()), "{} dials with the seeds {seeds:?}", dials.len());
     }
 }
