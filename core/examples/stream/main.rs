@@ -12,7 +12,7 @@ use rumormill_core::{Config, Member, Now, SliceSink};
 
 use window::{Receiver, Sender};
 
-const IDS: [&str; 3] = ["ann", "bob", "cat"];
+const IDS: [&str; 3] = ["east", "north", "west"];
 /// `Tiny` has 16 keys, and three senders take 12 of them.
 const WINDOW: usize = 4;
 const FRAME_BYTES: usize = 222;
