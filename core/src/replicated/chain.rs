@@ -476,6 +476,7 @@ mod tests {
         let link = &items[at as usize].0;
         assert_eq!(link.parent, parent);
         let [before, after] = [Side::Before, Side::After].map(|side| height(items, link.child(side), at));
+
         let taller = match after.cast_signed() - before.cast_signed() {
             0 => None,
             1 => Some(Side::After),
@@ -504,6 +505,7 @@ mod tests {
             let mut ends = Ends::empty();
             let mut items = Vec::new();
             let mut model: Vec<(u64, u32)> = Vec::new();
+
             for (seq, removes, index) in ops {
                 if removes && !model.is_empty() {
                     let (_, at) = model.remove(index.index(model.len()));
@@ -517,6 +519,7 @@ mod tests {
                 }
                 check(&ends, &items, &model);
             }
+
             for limit in searched {
                 let place = model.partition_point(|item| item.0 <= limit);
                 prop_assert_eq!(ends.seek(&items, limit), model.get(place).map(|item| item.1));
@@ -532,6 +535,7 @@ mod tests {
             let mut ends = Ends::empty();
             let mut items = Vec::new();
             let mut model: Vec<(u64, u32)> = Vec::new();
+
             for place in places {
                 let place = place.index(model.len() + 1);
                 let at = items.len() as u32;
@@ -549,19 +553,30 @@ mod tests {
     /// Maps an insertion index to a sequence number.
     type Order = fn(u32) -> u64;
 
-    /// Inserts [`MANY`] entries with these sequence numbers. Also returns the mean and maximum steps per insertion.
-    fn fill(seq: impl Fn(u32) -> u64) -> (Ends, Vec<Item>, f64, u64) {
+    /// A chain, and the steps per insertion that it took.
+    struct Filled {
+        ends: Ends,
+        items: Vec<Item>,
+        mean: f64,
+        max: u64,
+    }
+
+    /// Inserts [`MANY`] entries with these sequence numbers.
+    fn fill(seq: impl Fn(u32) -> u64) -> Filled {
         let mut ends = Ends::empty();
         let mut items: Vec<Item> = Vec::new();
-        let (start, mut max) = (steps(), 0);
+        let start = steps();
+        let mut max = 0;
+
         for at in 0..MANY {
             items.push(Item(Link::new(seq(at), 0)));
             let before = steps();
             ends.insert(&mut items, at);
             max = max.max(steps() - before);
         }
+
         let mean = (steps() - start) as f64 / f64::from(MANY);
-        (ends, items, mean, max)
+        Filled { ends, items, mean, max }
     }
 
     const fn random(at: u32) -> u64 {
@@ -578,11 +593,14 @@ mod tests {
             ("towards the middle", |at| if at % 2 == 0 { u64::from(at) } else { 1 << 40 | u64::from(MANY - at) }),
             ("one number", |_| 7),
         ];
+
         for (name, order) in orders {
-            let (mut ends, mut items, mean, max) = fill(order);
+            let Filled { mut ends, mut items, mean, max } = fill(order);
             assert!(mean <= 4.0 * log, "{name}: {mean} steps on average");
             assert!(max as f64 <= 12.0 * log, "{name}: {max} steps");
+            // An AVL tree is at most about 1.44 times as high as a perfectly balanced one.
             assert!(f64::from(height(&items, ends.root, NONE)) <= 1.45 * log, "{name}");
+
             let before = steps();
             for at in (0..MANY).step_by(3) {
                 ends.remove(&mut items, at);
@@ -595,16 +613,18 @@ mod tests {
 
     #[test]
     fn append_takes_amortized_constant_steps() {
-        let (_, _, mean, _) = fill(u64::from);
+        let Filled { mean, .. } = fill(u64::from);
         assert!(mean <= 26.0, "{mean}");
     }
 
     #[test]
     fn traversal_is_linear_and_seek_is_logarithmic() {
-        let (ends, items, ..) = fill(random);
+        let Filled { ends, items, .. } = fill(random);
+
         let before = steps();
         assert_eq!(all(&ends, &items).len(), MANY as usize);
         assert!(steps() - before <= 3 * u64::from(MANY), "{}", steps() - before);
+
         let before = steps();
         for at in 1..1_001 {
             assert!(ends.seek(&items, random(at) - 1).is_some_and(|found| items[found as usize].0.seq == random(at)));

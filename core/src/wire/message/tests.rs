@@ -226,15 +226,34 @@ fn out_of_range_and_non_integer_have_different_errors() {
 
 #[test]
 fn type_error_names_the_expected_type() {
-    for (value, fits) in [("5", 0), ("\"a\"", 1), ("[]", 2), ("{}", 3), ("1.5", 4), ("null", 4), ("true", 4)] {
+    #[derive(PartialEq)]
+    enum Type {
+        Integer,
+        Text,
+        List,
+        Object,
+        Other,
+    }
+
+    for (value, actual) in [
+        ("5", Type::Integer),
+        ("\"a\"", Type::Text),
+        ("[]", Type::List),
+        ("{}", Type::Object),
+        ("1.5", Type::Other),
+        ("null", Type::Other),
+        ("true", Type::Other),
+    ] {
         let line = with_body(&format!(r#""key":{value}"#));
         let message = read(&line);
-        let bad = |what| Some(BadField { key: Key::Key, why: Why::Not(what) });
-        let unless = |is_valid: bool, what| if is_valid { None } else { bad(what) };
+
+        let error_unless = |accepted: &[Type], what| {
+            (!accepted.contains(&actual)).then_some(BadField { key: Key::Key, why: Why::Not(what) })
+        };
         let scalar = "a 64-bit integer or a string";
-        assert_eq!(message.scalar(Key::Key).err(), unless(fits <= 1, scalar), "{value}");
-        assert_eq!(message.text(Key::Key).err(), unless(fits == 1, "a string"), "{value}");
-        assert_eq!(message.list(Key::Key).err(), unless(fits == 2, "a list"), "{value}");
-        assert_eq!(message.object(Key::Key).err(), unless(fits == 3, "an object"), "{value}");
+        assert_eq!(message.scalar(Key::Key).err(), error_unless(&[Type::Integer, Type::Text], scalar), "{value}");
+        assert_eq!(message.text(Key::Key).err(), error_unless(&[Type::Text], "a string"), "{value}");
+        assert_eq!(message.list(Key::Key).err(), error_unless(&[Type::List], "a list"), "{value}");
+        assert_eq!(message.object(Key::Key).err(), error_unless(&[Type::Object], "an object"), "{value}");
     }
 }

@@ -8,6 +8,7 @@ use super::*;
 use crate::causality::Sum;
 use crate::storage::{INCARNATION_MAX, Storage as _, Tiny};
 use crate::wire::gossip::{Ack, Control, GcRound, Lists, ReadChunks as _, Str};
+use crate::wire::{Item, Scratch};
 
 /// Encodes a message with ranked names in at most `limit` bytes.
 fn ranked(
@@ -22,21 +23,33 @@ fn ranked(
     let mut writer = Writer::new(&mut out, size_limit, b"", "", Kind::Gossip);
     writer.header(header, relay);
     writer.incarnations().end();
+
     let mut digest = writer.digest();
-    rows.iter().for_each(|(name, frontier)| assert!(digest.row(*name, *frontier), "{name:?}"));
+    for (name, frontier) in rows {
+        assert!(digest.row(*name, *frontier), "{name:?}");
+    }
     digest.end();
+
     let mut data = writer.data();
     for (name, entry) in entries {
         data.begin(*name, 0);
-        assert!(data.entry(0, entry) && data.end(), "{entry:?}");
+        assert!(data.entry(0, entry), "{entry:?}");
+        assert!(data.end(), "{entry:?}");
     }
+
     writer.finish(header);
     out.finish().unwrap();
     message.to_vec()
 }
 
-const fn name(rank: u32, epoch: u64, is_present: bool) -> Name<'static> {
-    Name { node: "not written", epoch, rank: Some((rank, is_present)), is_own: false }
+/// The row of a member's incarnation in the message's view.
+const fn current_row(rank: u32, epoch: u64) -> Name<'static> {
+    Name { node: "not written", epoch, rank: Some((rank, true)), is_own: false }
+}
+
+/// The row of another epoch of a member.
+const fn past_row(rank: u32, epoch: u64) -> Name<'static> {
+    Name { rank: Some((rank, false)), ..current_row(rank, epoch) }
 }
 
 #[test]
@@ -44,27 +57,34 @@ fn incarnations_in_the_view_are_omitted() {
     let gc_round = Some(GcRound { round: 3, epoch: 70, reached: Holders::Sender });
     let control = Some(Control { ord: 4, echoed: Some(Ack { ord: 5, held_ms: 6 }), ..Control::default() });
     let relay = Some(RowName::Rank(1, None));
-    let (sum, view) = (Some(Sum { vector: 1, state: 2 }), Some(3));
+    let sum = Some(Sum { vector: 1, state: 2 });
+    let view = Some(3);
     let end = Header { full: true, want: Want::Gap, number: Some(7), ..Header::default() };
     let header = Header { ranked: true, incarnation: 70, control, echoed_incarnation: 80, sum, view, gc_round, ..end };
-    let rows = [(name(0, 70, true), 9), (name(62, 71, false), 10), (Name::full("gone", 5), 11)];
-    let entries = [(name(0, 70, true), Entry::bare(Arg::Int(-42)))];
+    let rows = [(current_row(0, 70), 9), (past_row(62, 71), 10), (Name::full("gone", 5), 11)];
+    let entries = [(current_row(0, 70), Entry::bare(Arg::Int(-42)))];
+
     let message = ranked(1_000, (&header, relay), &rows, &entries);
     let (_, mut read) = Compact::decode(&message).expect("an encoded message decodes");
     assert_ne!(read.header, header, "the message should omit the incarnations");
     assert_eq!(read.relay, relay);
     read.header.name_incarnations(70, 80);
     assert_eq!(read.header, header);
+
     let rows: Vec<_> = read.lists.digest().collect();
     let departed = RowName::Text(Str::literal("gone@5"));
     assert_eq!(rows, [(RowName::Rank(0, None), 9), (RowName::Rank(62, Some(71)), 10), (departed, 11)]);
+
     let mut search = read.lists.search();
-    assert_eq!((search.find(departed, || false), search.find(RowName::Rank(0, None), || true)), (11, 9));
+    assert_eq!(search.find(departed, || false), 11);
+    assert_eq!(search.find(RowName::Rank(0, None), || true), 9);
+
     let mut data = read.lists.data().expect("the message has an entry");
     assert_eq!(data.chunk(), Some((RowName::Rank(0, None), 0)));
-    assert!(
-        matches!(data.item(), Some(crate::wire::Item::Int(-42))) && data.item().is_none() && data.chunk().is_none()
-    );
+    assert!(matches!(data.item(), Some(Item::Int(-42))));
+    assert!(data.item().is_none());
+    assert!(data.chunk().is_none());
+
     // An epoch that differs from the sender's incarnation is encoded explicitly.
     let header = Header { gc_round: Some(GcRound { round: 3, epoch: 69, reached: Holders::Sender }), ..header };
     let message = ranked(1_000, (&header, None), &[], &[]);
@@ -76,7 +96,7 @@ fn incarnations_in_the_view_are_omitted() {
 #[test]
 fn a_value_among_three_nodes_takes_37_bytes() {
     let header = Header { ranked: true, sum: Some(Sum { vector: 1, state: 2 }), view: Some(3), ..Header::default() };
-    let row = name(2, 1, true);
+    let row = current_row(2, 1);
     let own = Name { is_own: true, ..row };
     let message = ranked(1_000, (&header, None), &[(row, 1)], &[(own, Entry::bare(Arg::Int(42)))]);
     assert_eq!(message.len(), 37);
@@ -85,7 +105,8 @@ fn a_value_among_three_nodes_takes_37_bytes() {
 #[test]
 fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
     let limits = Tiny::LIMITS;
-    let (id, text) = ("i".repeat(limits.id_bytes), "t".repeat(limits.text_bytes));
+    let id = "i".repeat(limits.id_bytes);
+    let text = "t".repeat(limits.text_bytes);
     let all = u32::MAX;
     let header = Header {
         ranked: false,
@@ -109,11 +130,13 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
         }),
         ..Header::default()
     };
+
     let relay = Some(RowName::Text(Str::literal(&id)));
     let name = Name::full(&id, INCARNATION_MAX);
     let row = Arg::Row { node: &id, incarnation: INCARNATION_MAX };
     let write = Entry::three(Tag(b'w'), [Arg::Text(&text), Arg::Text(&text), Arg::Int(i64::MAX)]);
     let cell = Entry::two(Tag(b'p'), [row, Arg::Int(i64::MAX)]);
+
     for entry in [write, cell, Entry::bare(Arg::Text(&text))] {
         let min = Compact::min_bytes(&limits, true);
         let message = ranked(min, (&header, relay), &[(name, 1 << 62)], &[(name, entry)]);
@@ -125,8 +148,10 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
             "optional header fields that do not fit should be omitted"
         );
     }
-    let all = ranked(4_000, (&header, relay), &[], &[]);
-    let (_, read) = Compact::decode(&all).expect("an encoded message decodes");
+
+    // With enough space, the optional fields are written.
+    let message = ranked(4_000, (&header, relay), &[], &[]);
+    let (_, read) = Compact::decode(&message).expect("an encoded message decodes");
     assert_eq!(
         (read.header.holders, read.header.gc_round, read.header.floor_us),
         (header.holders, header.gc_round, u64::MAX)
@@ -141,8 +166,8 @@ fn read_all(message: &[u8]) -> Option<usize> {
     while let Some((row, _)) = data.chunk() {
         count += read.lists.search().find(row, || true) as usize & 1;
         while let Some(item) = data.item() {
-            if let crate::wire::Item::Entry(raw) = item {
-                count += usize::from(raw.resolve(&mut crate::wire::Scratch::default()).is_some());
+            if let Item::Entry(raw) = item {
+                count += usize::from(raw.resolve(&mut Scratch::default()).is_some());
             }
         }
     }
@@ -157,24 +182,28 @@ fn unknown_entry_is_skipped_by_length() {
         1_000,
         (&header, None),
         &[],
-        &[(name(0, 0, true), Entry::two(Tag(b'?'), [Arg::Int(1), Arg::Int(2)])), (name(1, 0, true), known)],
+        &[(current_row(0, 0), Entry::two(Tag(b'?'), [Arg::Int(1), Arg::Int(2)])), (current_row(1, 0), known)],
     );
+
     // Change the entry's second argument to an unknown type.
     let at = message.windows(3).position(|bytes| bytes == [b'?', 8, 16]).expect("the entry is in the message");
     let mut later = message;
     later[at + 2] = 3;
+
     let (_, read) = Compact::decode(&later).expect("an unknown argument type does not break decoding");
     let mut data = read.lists.data().expect("the message has entries");
     let mut items = Vec::new();
     while data.chunk().is_some() {
         while let Some(item) = data.item() {
             items.push(match item {
-                crate::wire::Item::Int(int) => Some(int),
-                crate::wire::Item::Entry(raw) => raw.resolve(&mut crate::wire::Scratch::default()).map(|_| 0),
-                crate::wire::Item::Skip(_) => Some(-1),
+                Item::Int(int) => Some(int),
+                Item::Entry(raw) => raw.resolve(&mut Scratch::default()).map(|_| 0),
+                Item::Skip(_) => Some(-1),
             });
         }
     }
+
+    // The unknown entry does not resolve, and the next one is still read.
     assert_eq!(items, [None, Some(5)]);
 }
 
@@ -182,8 +211,11 @@ proptest! {
     #[test]
     fn arbitrary_bytes_are_decoded_or_rejected(mut bytes in prop::collection::vec(any::<u8>(), 0..200), flags in 0_u8..128) {
         read_all(&bytes);
+
+        // With a valid start, decoding gets further.
         if let [first, second, ..] = &mut bytes[..] {
-            (*first, *second) = (GOSSIP, flags);
+            *first = GOSSIP;
+            *second = flags;
         }
         read_all(&bytes);
     }
@@ -191,8 +223,9 @@ proptest! {
     #[test]
     fn truncated_or_padded_messages_are_rejected(at in 0..60_usize, int: i64) {
         let header = Header { ranked: true, ..Header::default() };
-        let row = name(2, 1, false);
+        let row = past_row(2, 1);
         let mut message = ranked(1_000, (&header, None), &[(row, 1)], &[(row, Entry::bare(Arg::Int(int)))]);
+
         prop_assert!(read_all(&message).is_some());
         prop_assert!(read_all(&message[..at.min(message.len() - 1)]).is_none());
         message.push(0);
@@ -206,6 +239,7 @@ proptest! {
         let mut out = Out::new(&mut bytes);
         varint(&mut out, int);
         out.finish().unwrap();
+
         prop_assert_eq!(bytes.len(), varint_len(int));
         prop_assert_eq!(bytes.len(), (64 - int.leading_zeros() as usize).div_ceil(7).max(1));
     }
