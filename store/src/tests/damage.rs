@@ -6,21 +6,26 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
 use rumormill_sim::seeds::{reseed, seeds};
 
-use super::{MemoryDisk, SECTOR, as_disk, records};
+use super::{MemoryDisk, SECTOR, open, records};
 use crate::fragment::HEAD;
 use crate::front::{self, Seal};
-use crate::log::{Log, Refusal};
+use crate::log::Refusal;
 
 /// Returns the file of a killed log with a few records, some of them dropped. One record has `len` bytes.
 fn file(len: usize) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
     let disk = MemoryDisk::with_log();
-    let mut log = Log::open(as_disk(&disk), "n1").unwrap();
+    let mut log = open(&disk).unwrap();
+
     let lens = [10, 300, 700, 0, len, 100, 7];
     for (number, len) in (1..).zip(lens) {
-        log.append(number, &vec![number as u8; len], if number == 4 { 3 } else { 0 }).unwrap();
+        // The fourth append drops the first two records.
+        let forget_before = if number == 4 { 3 } else { 0 };
+        log.append(number, &vec![number as u8; len], forget_before).unwrap();
     }
+
     let expected = records(&log).unwrap();
     assert_eq!(expected.len(), lens.len() - 2);
+
     drop(log);
     let bytes = disk.state().bytes.clone();
     (bytes, expected)
@@ -31,14 +36,16 @@ fn file(len: usize) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
 fn rejected_or_correct(damaged: &[u8], expected: &[(u64, Vec<u8>)], how: &str) -> bool {
     let disk = MemoryDisk::new(damaged.to_owned());
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        let mut log = Log::open(as_disk(&disk), "n1").ok()?;
+        let mut log = open(&disk).ok()?;
         let found = records(&log).ok()?;
+
         log.append(log.next_number(), b"further", 0).unwrap();
         drop(log);
-        let log = Log::open(as_disk(&disk), "n1").unwrap();
+        let log = open(&disk).unwrap();
         assert_eq!(records(&log).unwrap().len(), found.len() + 1);
         Some(found)
     }));
+
     match outcome {
         Ok(Some(ref found)) => assert!(*found == expected, "{how}: wrong records"),
         Ok(None) => assert!(disk.state().bytes == damaged, "{how}: a refused file was changed"),
@@ -52,15 +59,20 @@ fn a_changed_byte_is_rejected_or_harmless() {
     let (file, expected) = file(1_000);
     let mut rng = XorShiftRng::seed_from_u64(reseed(1));
     let mut refused = 0;
+
     for (sector, bytes) in file.chunks(SECTOR).enumerate() {
         // Unused space is uniform, so one byte represents it.
         let count = if bytes.iter().all(|byte| *byte == bytes[0]) { 1 } else { bytes.len() };
         for place in sector * SECTOR..sector * SECTOR + count {
             let mut damaged = file.clone();
             damaged[place] ^= 1 << rng.random_range(0..8);
-            refused += u32::from(rejected_or_correct(&damaged, &expected, &format!("byte {place}")));
+
+            let is_rejected = rejected_or_correct(&damaged, &expected, &format!("byte {place}"));
+            refused += u32::from(is_rejected);
         }
     }
+
+    // The kept records alone have 1,807 bytes. Their headers and the front of the file are checksummed too.
     assert!(refused > 2_000, "only {refused} changes were refused");
 }
 
@@ -69,10 +81,12 @@ fn a_lost_or_misplaced_sector_is_rejected_or_harmless() {
     let (file, expected) = file(20_000);
     let sectors = file.len() / SECTOR;
     let mut rng = XorShiftRng::seed_from_u64(reseed(2));
+
     for sector in 0..sectors {
         let place = sector * SECTOR..(sector + 1) * SECTOR;
         let other = rng.random_range(0..sectors) * SECTOR;
         let random: Vec<u8> = (0..SECTOR).map(|_| rng.random_range(0..=255)).collect();
+
         for (what, bytes) in
             [("zeros", &[0; SECTOR][..]), ("another", &file[other..other + SECTOR]), ("random", &random)]
         {
@@ -95,38 +109,50 @@ fn a_truncated_file_is_rejected_or_harmless() {
 #[test]
 fn a_corrupt_durable_record_is_not_taken_for_a_torn_write() {
     let disk = MemoryDisk::with_log();
-    let mut log = Log::open(as_disk(&disk), "n1").unwrap();
+    let mut log = open(&disk).unwrap();
     log.append(1, b"first", 0).unwrap();
     log.append(2, b"the last record", 0).unwrap();
     drop(log);
+
     let mut file = disk.state().bytes.clone();
     let place = file.windows(15).rposition(|bytes| bytes == b"the last record").unwrap();
     file[place] = b'T';
-    let refusal = Log::open(as_disk(&MemoryDisk::new(file)), "n1").unwrap_err();
+
+    let refusal = open(&MemoryDisk::new(file)).unwrap_err();
     assert!(matches!(&refusal, Refusal::Damaged(what) if what.contains("record 2")), "{refusal:?}");
 }
 
 #[test]
 fn a_torn_seal_is_not_corruption() {
-    for number in 1..=4_u64 {
-        for written in 0..=20 {
+    const RECORD: &[u8] = b"record";
+    let seal_of = |number: u64| {
+        let place = number.saturating_sub(1) * (HEAD + RECORD.len()) as u64;
+        Seal { number, place }.to_bytes()
+    };
+
+    for last in 1..=4_u64 {
+        // The seals alternate between two slots, so each overwrites the one before its predecessor.
+        let slot = if last % 2 == 1 { front::SealSlot::Second } else { front::SealSlot::First };
+        let seal = seal_of(last);
+        let overwritten = seal_of(last.saturating_sub(2));
+        let at = slot.offset();
+
+        for written in 0..=seal.len() {
             let disk = MemoryDisk::with_log();
-            let mut log = Log::open(as_disk(&disk), "n1").unwrap();
-            (1..=number).for_each(|number| log.append(number, b"record", 0).unwrap());
+            let mut log = open(&disk).unwrap();
+            for number in 1..=last {
+                log.append(number, RECORD, 0).unwrap();
+            }
             drop(log);
-            // Restore the slot's previous seal, except for the first `written` bytes.
-            let seal = |number: u64| {
-                let place = number.saturating_sub(1) * (HEAD + b"record".len()) as u64;
-                let slot = if number % 2 == 1 { front::SealSlot::Second } else { front::SealSlot::First };
-                (slot.offset() as u64, Seal { number, place }.to_bytes())
-            };
-            let (at, seal, (_, before)) = (seal(number).0 as usize, seal(number).1, seal(number.saturating_sub(2)));
-            assert!(disk.state().bytes[at..at + seal.len()] == seal, "wrong seal offset in the test");
-            disk.state().bytes[at..at + before.len()].copy_from_slice(&before);
-            disk.state().bytes[at..at + written].copy_from_slice(&seal[..written]);
-            let file = disk.state().bytes.clone();
-            let how = format!("{written} bytes of seal {number}");
-            let expected = (1..=number).map(|number| (number, b"record".to_vec())).collect::<Vec<_>>();
+
+            // Only the first `written` bytes of the last seal reach the disk.
+            let mut file = disk.state().bytes.clone();
+            assert!(file[at..at + seal.len()] == seal, "wrong seal offset in the test");
+            file[at..at + overwritten.len()].copy_from_slice(&overwritten);
+            file[at..at + written].copy_from_slice(&seal[..written]);
+
+            let how = format!("{written} bytes of seal {last}");
+            let expected: Vec<_> = (1..=last).map(|number| (number, RECORD.to_vec())).collect();
             assert!(!rejected_or_correct(&file, &expected, &how), "{how}: the file should be accepted");
         }
     }
@@ -136,6 +162,7 @@ fn a_torn_seal_is_not_corruption() {
 #[test]
 fn random_damage_is_rejected_or_harmless() {
     let (file, expected) = file(20_000);
+
     for seed in seeds(2_000) {
         let mut rng = XorShiftRng::seed_from_u64(reseed(seed));
         let mut damaged = file.clone();
@@ -144,6 +171,7 @@ fn random_damage_is_rejected_or_harmless() {
         for _ in 0..rng.random_range(2..20) {
             damaged[rng.random_range(0..end)] = rng.random_range(0..=255);
         }
+
         rejected_or_correct(&damaged, &expected, &format!("seed {seed}"));
     }
 }

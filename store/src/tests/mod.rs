@@ -26,8 +26,17 @@ enum Event {
     Write(u64, Vec<u8>),
     SetLen(u64),
     Sync,
-    /// The test's count of records known to be durable, and whether another one is in flight.
-    Mark(usize, bool),
+    /// Not an operation: the test notes how far its appends have come.
+    Mark(Progress),
+}
+
+/// Which records a log must contain after a crash.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    /// The number of records whose append has returned.
+    durable: usize,
+    /// Whether another append has started. Its record may or may not survive.
+    is_in_flight: bool,
 }
 
 #[derive(Default)]
@@ -67,13 +76,18 @@ impl MemoryDisk {
         self.0.lock().unwrap()
     }
 
-    fn mark(&self, durable: usize, is_in_flight: bool) {
-        self.state().events.push(Event::Mark(durable, is_in_flight));
+    fn mark(&self, progress: Progress) {
+        self.state().events.push(Event::Mark(progress));
     }
 }
 
 fn as_disk(disk: &Arc<MemoryDisk>) -> Arc<dyn Disk> {
     Arc::<MemoryDisk>::clone(disk)
+}
+
+/// Opens the log of node `n1`.
+fn open(disk: &Arc<MemoryDisk>) -> Result<Log, Refusal> {
+    Log::open(as_disk(disk), "n1")
 }
 
 impl Disk for MemoryDisk {
@@ -95,6 +109,7 @@ impl Disk for MemoryDisk {
         if state.capacity.is_some_and(|capacity| end as u64 > capacity) {
             return Err(ErrorKind::StorageFull.into());
         }
+
         apply_write(&mut state.bytes, at, bytes);
         state.events.push(Event::Write(at, bytes.to_vec()));
         Ok(())
@@ -124,7 +139,8 @@ fn set_len(file: &mut Vec<u8>, len: usize) {
 }
 
 fn apply_write(file: &mut Vec<u8>, at: u64, bytes: &[u8]) {
-    let (at, end) = (at as usize, at as usize + bytes.len());
+    let at = at as usize;
+    let end = at + bytes.len();
     if file.len() < end {
         set_len(file, end);
     }
@@ -145,32 +161,46 @@ fn apply(file: &mut Vec<u8>, events: &[Event]) {
 /// the disk in any order, so an old version of a sector can outlast a newer one, and a new length can be lost along
 /// with everything written beyond the old length.
 fn after_power_cut(durable: &[u8], unsynced: &[Event], rng: &mut XorShiftRng) -> Vec<u8> {
+    let survival_percent = [0, 2, 50, 98, 100][rng.random_range(0..5_usize)];
+
+    // Choose the length, and split the writes by sector.
     let mut len = durable.len();
     let mut sectors: BTreeMap<usize, Vec<(usize, &[u8])>> = BTreeMap::new();
-    let survival_percent = [0, 2, 50, 98, 100][rng.random_range(0..5_usize)];
     for event in unsynced {
         match event {
             Event::Write(at, bytes) => {
-                let (mut at, mut bytes) = (*at as usize, &bytes[..]);
+                let mut at = *at as usize;
+                let mut bytes = &bytes[..];
                 while !bytes.is_empty() {
                     let (head, rest) = bytes.split_at(bytes.len().min(SECTOR - at % SECTOR));
                     sectors.entry(at / SECTOR).or_default().push((at, head));
-                    (at, bytes) = (at + head.len(), rest);
+                    at += head.len();
+                    bytes = rest;
                 }
             }
-            Event::SetLen(new) if rng.random_range(0..100) < survival_percent => len = *new as usize,
-            Event::SetLen(_) | Event::Sync | Event::Mark(..) => {}
+            Event::SetLen(new) => {
+                let survives = rng.random_range(0..100) < survival_percent;
+                if survives {
+                    len = *new as usize;
+                }
+            }
+            Event::Sync | Event::Mark(..) => {}
         }
     }
+
     let mut file = durable.to_vec();
     set_len(&mut file, len);
     for versions in sectors.values() {
         // A sector reaches the disk with a prefix of its writes.
-        let count = match rng.random_range(0..100) < survival_percent {
-            true => versions.len(),
-            false if survival_percent == 50 => rng.random_range(0..versions.len()),
-            false => 0,
+        let survives = rng.random_range(0..100) < survival_percent;
+        let count = if survives {
+            versions.len()
+        } else if survival_percent == 50 {
+            rng.random_range(0..versions.len())
+        } else {
+            0
         };
+
         for (at, bytes) in &versions[..count] {
             if at + bytes.len() <= len {
                 file[*at..at + bytes.len()].copy_from_slice(bytes);

@@ -8,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
 use rumormill_sim::seeds::{is_full, reseed, seeds};
 
-use super::{Event, MemoryDisk, after_power_cut, apply, as_disk, records};
+use super::{Event, MemoryDisk, Progress, after_power_cut, apply, open, records};
 use crate::log::Log;
 
 /// All records ever appended to a log, and which of them it may drop.
@@ -19,9 +19,16 @@ struct History {
     first: Vec<u64>,
 }
 
+/// The arguments of one append.
+struct Append {
+    number: u64,
+    bytes: Vec<u8>,
+    forget_before: u64,
+}
+
 impl History {
-    /// Generates the next record. Returns its number, its bytes and the oldest record to keep.
-    fn add(&mut self, rng: &mut XorShiftRng) -> (u64, Vec<u8>, u64) {
+    /// Generates the next record.
+    fn add(&mut self, rng: &mut XorShiftRng) -> Append {
         let len = match rng.random_range(0..10) {
             0 => 0,
             1 => rng.random_range(3_000..5_000),
@@ -31,6 +38,7 @@ impl History {
             _ => rng.random_range(1..200),
         };
         let bytes: Vec<u8> = (0..len).map(|_| rng.random_range(0..=255_u8)).collect();
+
         let number = self.records.len() as u64 + 1;
         let kept = self.first.last().copied().unwrap_or(1);
         let forget_before = match rng.random_range(0..8) {
@@ -38,9 +46,10 @@ impl History {
             1..4 => rng.random_range(0..=number),
             _ => 0,
         };
+
         self.records.push(bytes.clone());
         self.first.push(kept.max(forget_before));
-        (number, bytes, forget_before)
+        Append { number, bytes, forget_before }
     }
 
     /// Returns the expected contents of the log when the first `durable` records are durable.
@@ -50,10 +59,11 @@ impl History {
     }
 
     /// Checks a log after its process exited. Returns the number of durable records.
-    fn check(&self, log: &Log, durable: usize, is_in_flight: bool) -> usize {
+    fn check(&self, log: &Log, progress: Progress) -> usize {
         let found = records(log).unwrap();
-        let is_one_more = is_in_flight && log.next_number() == durable as u64 + 2;
-        let durable = durable + usize::from(is_one_more);
+        let has_record_in_flight = progress.is_in_flight && log.next_number() == progress.durable as u64 + 2;
+        let durable = progress.durable + usize::from(has_record_in_flight);
+
         assert!(found == self.kept(durable), "wrong records: expected {durable} durable ones");
         assert_eq!(log.next_number(), durable as u64 + 1);
         durable
@@ -66,44 +76,47 @@ struct Crash {
     synced: Vec<u8>,
     /// The page cache, which survives a kill but not a power cut.
     unsynced: Vec<Event>,
-    durable: usize,
-    is_in_flight: bool,
+    progress: Progress,
 }
 
 /// Simulates a power cut at each event, and returns one of the resulting states.
 fn cut_everywhere(
     history: &History,
-    mut end: Crash,
+    mut state: Crash,
     events: Vec<Event>,
     rng: &mut XorShiftRng,
     cuts: &mut u64,
 ) -> Crash {
     let chosen = rng.random_range(0..events.len());
     let mut next = None;
+
     for (place, event) in events.into_iter().enumerate() {
+        // The power fails during the operation, so even a sync has not taken effect.
         if !matches!(event, Event::Mark(..)) {
-            end.unsynced.push(event.clone());
-            let file = after_power_cut(&end.synced, &end.unsynced, rng);
+            state.unsynced.push(event.clone());
+            let file = after_power_cut(&state.synced, &state.unsynced, rng);
             *cuts += 1;
-            let log = Log::open(as_disk(&MemoryDisk::new(file)), "n1")
-                .unwrap_or_else(|refusal| panic!("event {place}: {refusal:?}"));
-            history.check(&log, end.durable, end.is_in_flight);
+
+            let log = open(&MemoryDisk::new(file)).unwrap_or_else(|refusal| panic!("event {place}: {refusal:?}"));
+            history.check(&log, state.progress);
         }
+
         match event {
-            Event::Mark(durable, is_in_flight) => (end.durable, end.is_in_flight) = (durable, is_in_flight),
+            Event::Mark(progress) => state.progress = progress,
             Event::Sync => {
-                apply(&mut end.synced, &end.unsynced);
-                end.unsynced.clear();
+                apply(&mut state.synced, &state.unsynced);
+                state.unsynced.clear();
             }
             Event::Write(..) | Event::SetLen(_) => {}
         }
+
         if place == chosen {
-            let (durable, is_in_flight) = (end.durable, end.is_in_flight);
-            next = Some(if rng.random_range(0..3) == 0 {
-                Crash { synced: end.synced.clone(), unsynced: end.unsynced.clone(), durable, is_in_flight }
+            let is_only_killed = rng.random_range(0..3) == 0;
+            next = Some(if is_only_killed {
+                Crash { synced: state.synced.clone(), unsynced: state.unsynced.clone(), progress: state.progress }
             } else {
-                let synced = after_power_cut(&end.synced, &end.unsynced, rng);
-                Crash { synced, unsynced: Vec::new(), durable, is_in_flight }
+                let synced = after_power_cut(&state.synced, &state.unsynced, rng);
+                Crash { synced, unsynced: Vec::new(), progress: state.progress }
             });
         }
     }
@@ -114,26 +127,30 @@ fn run_seed(seed: u64, cuts: &mut u64) {
     let mut rng = XorShiftRng::seed_from_u64(reseed(seed));
     let mut history = History::default();
     let synced = MemoryDisk::with_log().state().bytes.clone();
-    let mut end = Crash { synced, unsynced: Vec::new(), durable: 0, is_in_flight: false };
+    let mut crash = Crash { synced, unsynced: Vec::new(), progress: Progress::default() };
+
     for _ in 0..4 {
-        let mut file = end.synced.clone();
-        apply(&mut file, &end.unsynced);
+        // Recover, and remove the records that the crash has lost from the history.
+        let mut file = crash.synced.clone();
+        apply(&mut file, &crash.unsynced);
         let disk = MemoryDisk::new(file);
-        let mut log = Log::open(as_disk(&disk), "n1").unwrap();
-        let mut durable = history.check(&log, end.durable, end.is_in_flight);
-        disk.mark(durable, false);
+        let mut log = open(&disk).unwrap();
+        let mut durable = history.check(&log, crash.progress);
+        disk.mark(Progress { durable, is_in_flight: false });
         history.records.truncate(durable);
         history.first.truncate(durable);
+
         for _ in 0..rng.random_range(1..8) {
-            let (number, bytes, forget_before) = history.add(&mut rng);
-            disk.mark(durable, true);
+            let Append { number, bytes, forget_before } = history.add(&mut rng);
+            disk.mark(Progress { durable, is_in_flight: true });
             log.append(number, &bytes, forget_before).unwrap();
             durable += 1;
-            disk.mark(durable, false);
+            disk.mark(Progress { durable, is_in_flight: false });
         }
         drop(log);
+
         let events = std::mem::take(&mut disk.state().events);
-        end = cut_everywhere(&history, end, events, &mut rng, cuts);
+        crash = cut_everywhere(&history, crash, events, &mut rng, cuts);
     }
 }
 

@@ -1,8 +1,7 @@
 //! Pins a hash of every write, resize and sync, to show that a refactoring has changed none of them.
 
-use super::{Event, MemoryDisk, apply, as_disk, records};
+use super::{Event, MemoryDisk, apply, open, records};
 use crate::fragment::{HEAD, SEGMENT};
-use crate::log::Log;
 
 /// FNV-1a. A CRC would not do, because the CRC of bytes that end with their own CRC is constant.
 fn add(hash: &mut u64, bytes: &[u8]) {
@@ -17,7 +16,7 @@ fn a_history_with_restarts_torn_records_and_a_full_disk_writes_the_same_bytes() 
     // The first record leaves too little of its segment for a fragment, and the second fills its segment exactly.
     let lengths = [segment - 2 * HEAD, segment - HEAD, 0, 1, 700, 3 * segment, 30];
     let disk = MemoryDisk::with_log();
-    let mut log = Log::open(as_disk(&disk), "n1").unwrap();
+    let mut log = open(&disk).unwrap();
     let mut hash = 0;
 
     for turn in 0..90 {
@@ -39,7 +38,7 @@ fn a_history_with_restarts_torn_records_and_a_full_disk_writes_the_same_bytes() 
             state.bytes = file;
         }
         if turn % 3 == 2 {
-            log = Log::open(as_disk(&disk), "n1").unwrap();
+            log = open(&disk).unwrap();
         }
     }
 

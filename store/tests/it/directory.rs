@@ -38,12 +38,14 @@ fn records(directory: &Directory) -> Vec<(u64, Vec<u8>)> {
 fn every_node_id_gets_its_own_directory() {
     let parent = Folder::new("own");
     let ids = ["n1", "N1", "", "..", "a/b", "a%2fb", "ä", "n1\0"];
+
     for (id, bytes) in ids.iter().zip(1_u8..) {
         let mut directory = Directory::open(&parent.0, id).unwrap();
         assert_eq!(directory.next_number(), 1, "{id:?}");
         assert_eq!(directory.path().parent(), Some(&*parent.0), "{id:?}");
         directory.append(1, &[bytes], 0).unwrap();
     }
+
     for (id, bytes) in ids.iter().zip(1_u8..) {
         assert_eq!(records(&Directory::open(&parent.0, id).unwrap()), [(1, vec![bytes])], "{id:?}");
     }
@@ -59,6 +61,7 @@ fn a_second_process_is_rejected_with_the_path() {
         }
         return;
     }
+
     let parent = Folder::new("lock");
     let second = || {
         let name = "directory::a_second_process_is_rejected_with_the_path";
@@ -69,10 +72,12 @@ fn a_second_process_is_rejected_with_the_path() {
             .unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
+
     let directory = Directory::open(&parent.0, "n1").unwrap();
     let refusal = format!("another process uses the data directory {}/n1", parent.0.display());
     let output_text = second();
     assert!(output_text.contains(&refusal), "{output_text}");
+
     drop(directory);
     let output_text = second();
     assert!(output_text.contains("opened"), "{output_text}");
@@ -90,6 +95,7 @@ fn durable_records_survive_a_kill() {
             println!("{number}");
         }
     }
+
     let parent = Folder::new("kill");
     let mut durable = 0;
     for round in 0..10 {
@@ -99,6 +105,8 @@ fn durable_records_survive_a_kill() {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
+
+        // The kill comes at another record in each round. The loop also reads what was printed until it took effect.
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
         for number in lines.filter_map(|line| line.unwrap().parse::<u64>().ok()) {
             durable = number;
@@ -107,9 +115,12 @@ fn durable_records_survive_a_kill() {
             }
         }
         process.wait().unwrap();
+
         let directory = Directory::open(&parent.0, "n1").unwrap();
         let last = directory.next_number() - 1;
+        // One more record may have become durable before its number was printed.
         assert!(durable > 0 && (durable..=durable + 1).contains(&last), "{durable} was durable, {last} was recovered");
+
         let expected = (last.saturating_sub(20).max(1)..=last).map(|number| (number, record(number)));
         assert!(records(&directory).into_iter().eq(expected), "wrong records after {last}");
     }
@@ -122,10 +133,12 @@ fn a_foreign_directory_or_version_is_rejected_unchanged() {
     fs::rename(parent.0.join("n1"), parent.0.join("n2")).unwrap();
     let file = parent.0.join("n2/records");
     let before = fs::read(&file).unwrap();
+
     let refusal = Directory::open(&parent.0, "n2").unwrap_err();
     assert!(matches!(&refusal, OpenError::Foreign(_, node) if node == "n1"), "{refusal}");
     assert!(fs::read(&file).unwrap() == before);
 
+    // The format version is at offset 16.
     OpenOptions::new().write(true).open(&file).unwrap().write_all_at(&[1], 16).unwrap();
     let refusal = Directory::open(&parent.0, "n2").unwrap_err();
     assert!(matches!(refusal, OpenError::Version(_, 1)), "{refusal}");
@@ -137,9 +150,11 @@ fn creation_is_retried_but_an_empty_log_is_corrupt() {
     let folder = parent.0.join("n1");
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("records.new"), b"the beginning of a file").unwrap();
+
     let mut directory = Directory::open(&parent.0, "n1").unwrap();
     directory.append(1, b"one", 0).unwrap();
     drop(directory);
+
     // `records` only ever names a complete file, so an empty one is corrupt.
     fs::write(folder.join("records"), b"").unwrap();
     let refusal = Directory::open(&parent.0, "n1").unwrap_err();
@@ -158,10 +173,13 @@ fn a_full_file_system_rejects_records_until_space_is_freed() {
     fs::create_dir_all(&parent.0).unwrap();
     let mount = Command::new("mount").args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(&parent.0).output();
     assert!(mount.as_ref().is_ok_and(|output| output.status.success()), "{mount:?}");
+
+    // A failure must not leave the file system mounted.
     let result = std::panic::catch_unwind(|| {
         fs::write(parent.0.join("other"), vec![1; 2 << 20]).unwrap();
         let mut directory = Directory::open(&parent.0, "n1").unwrap();
         let bytes = vec![7; 50_000];
+
         let refusal = loop {
             match directory.append(directory.next_number(), &bytes, 0) {
                 Ok(()) => assert!(directory.next_number() < 100, "the disk should have filled up"),
@@ -172,11 +190,13 @@ fn a_full_file_system_rejects_records_until_space_is_freed() {
         let number = directory.next_number();
         assert!(number > 10, "the disk filled up after only {number} records");
         assert!(matches!(directory.append(number, &bytes, 0), Err(AppendError::NoRoom)));
+
         fs::write(parent.0.join("other"), []).unwrap();
         directory.append(number, &bytes, 0).unwrap();
         drop(directory);
         assert_eq!(records(&Directory::open(&parent.0, "n1").unwrap()).len() as u64, number);
     });
+
     assert!(Command::new("umount").arg("-l").arg(&parent.0).status().unwrap().success());
     result.unwrap();
 }
