@@ -54,12 +54,14 @@ fn refused(folder: &Folder) -> Finished {
     finished
 }
 
+/// Requests, and what their replies contain after [`write_everything`].
 const READS: [(&str, &str); 3] = [
     (r#""type":"kv_read","key":"k""#, r#""value": "v""#),
     (r#""type":"digest""#, r#""count": 2"#),
     (r#""type":"gossip_status""#, r#""local_value": 5"#),
 ];
 
+/// Writes two values, a counter total of 5, and a key.
 fn write_everything(node: &mut Node) {
     node.expect(r#""type":"broadcast","message":1"#, r#""type": "broadcast_ok""#);
     node.expect(r#""type":"broadcast","message":"two""#, r#""type": "broadcast_ok""#);
@@ -70,11 +72,22 @@ fn write_everything(node: &mut Node) {
 }
 
 #[track_caller]
-fn has_everything(node: &mut Node) {
+fn assert_has_everything(node: &mut Node) {
     for (request, part) in READS {
         let reply = node.ask(request);
         assert!(reply.text.contains(part), "{part} is not in {}", reply.text);
     }
+}
+
+/// Broadcasts this many values in one write, without waiting for the replies.
+fn send_broadcasts(node: &mut Node, count: usize) {
+    let mut lines = String::new();
+    for value in 0..count {
+        let (line, _) = node.request(&format!(r#""type":"broadcast","message":{value}"#));
+        lines += &line;
+        lines.push('\n');
+    }
+    node.send_bytes(lines.as_bytes());
 }
 
 #[test]
@@ -82,11 +95,13 @@ fn acknowledged_writes_survive_a_kill() {
     let folder = Folder::new("kill");
     let mut node = start(&folder, 1);
     write_everything(&mut node);
+
     for _ in 0..5 {
         kill(node);
         node = start(&folder, 1);
-        has_everything(&mut node);
+        assert_has_everything(&mut node);
     }
+
     let stats = node.ask(r#""type":"stats""#);
     assert!(stats.text.contains(r#""rows":1"#), "restarts should not add rows: {}", stats.text);
     node.finish_cleanly();
@@ -98,9 +113,10 @@ fn killing_the_whole_cluster_loses_nothing() {
     let mut node = start(&folder, 3);
     write_everything(&mut node);
     kill(node);
+
     // No other node is running.
     let mut node = start(&folder, 3);
-    has_everything(&mut node);
+    assert_has_everything(&mut node);
     node.finish_cleanly();
 }
 
@@ -108,11 +124,11 @@ fn killing_the_whole_cluster_loses_nothing() {
 fn all_writes_are_acknowledged_and_durable_at_end_of_input() {
     let folder = Folder::new("end");
     let mut node = start(&folder, 1);
-    let lines: String =
-        (0..20_000).map(|value| node.request(&format!(r#""type":"broadcast","message":{value}"#)).0 + "\n").collect();
-    node.send_bytes(lines.as_bytes());
+
+    send_broadcasts(&mut node, 20_000);
     let finished = node.finish();
     assert_eq!(finished.rest.iter().filter(|line| line.kind() == "broadcast_ok").count(), 20_000);
+
     let mut node = start(&folder, 1);
     assert!(node.ask(r#""type":"digest""#).text.contains(r#""count": 20000"#));
 }
@@ -123,8 +139,10 @@ fn a_second_process_on_the_same_directory_is_refused() {
     let mut node = start(&folder, 1);
     let finished = refused(&folder);
     assert!(finished.stderr.contains("n1") && finished.stderr.contains("another process"), "{}", finished.stderr);
+
+    // The first process is not disturbed.
     write_everything(&mut node);
-    has_everything(&mut node);
+    assert_has_everything(&mut node);
 }
 
 #[test]
@@ -135,9 +153,11 @@ fn the_directory_of_another_node_is_rejected_unchanged() {
     other.send(r#"{"src":"c1","dest":"n2","body":{"type":"init","msg_id":1,"node_id":"n2","node_ids":["n2"]}}"#);
     other.reply();
     kill(other);
+
     fs::rename(folder.0.join("n2"), folder.0.join("n1")).unwrap();
     let before = fs::read(folder.records()).unwrap();
     let finished = refused(&folder);
+
     assert!(finished.stderr.contains("n2"), "{}", finished.stderr);
     assert!(before == fs::read(folder.records()).unwrap());
 }
@@ -148,12 +168,15 @@ fn a_directory_of_another_cluster_gets_error_22() {
     let mut node = start(&folder, 2);
     write_everything(&mut node);
     kill(node);
+
     let mut node = Node::spawn(&["--data-dir", folder.path()]);
     let other = r#""type":"init","node_id":"n1","node_ids":["n1","n3","n4"]"#;
     node.expect_error(other, 22, &["other node_ids"]);
     node.expect_error(other, 22, &["other node_ids"]);
+
+    // The refusals have left the directory usable.
     node.init(2);
-    has_everything(&mut node);
+    assert_has_everything(&mut node);
     node.finish_cleanly();
 }
 
@@ -163,12 +186,16 @@ fn a_restart_combines_current_and_stored_members() {
     let mut node = start(&folder, 2);
     write_everything(&mut node);
     kill(node);
+
     for ids in [r#"["n3","n2","n1"]"#, r#"["n1","n2"]"#, r#"["n4","n1","n3"]"#] {
         let mut node = Node::spawn(&["--data-dir", folder.path()]);
-        ["n2", "n3"].iter().for_each(|id| node.allow_destination(id));
+        node.allow_destination("n2");
+        node.allow_destination("n3");
+
         let reply = node.ask(&format!(r#""type":"init","node_id":"n1","node_ids":{ids}"#));
         assert_eq!(reply.kind(), "init_ok", "{ids}: {}", reply.text);
-        has_everything(&mut node);
+        assert_has_everything(&mut node);
+
         // The reply waits until the incarnation and the member names are durable.
         assert_eq!(node.ask(r#""type":"generate""#).kind(), "generate_ok");
         kill(node);
@@ -189,6 +216,7 @@ fn a_corrupt_byte_is_rejected_or_harmless() {
     let mut node = start(&folder, 1);
     write_everything(&mut node);
     kill(node);
+
     let records = fs::read(folder.records()).unwrap();
     let mut refusals = 0;
     // The store's own tests corrupt every byte.
@@ -198,8 +226,9 @@ fn a_corrupt_byte_is_rejected_or_harmless() {
         fs::write(folder.records(), &damaged).unwrap();
         let mut node = Node::spawn(&["--data-dir", folder.path()]);
         node.send(r#"{"src":"c1","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#);
+
         match node.next_line(TIMEOUT) {
-            Some(_) => has_everything(&mut node),
+            Some(_) => assert_has_everything(&mut node),
             None => {
                 refusals += 1;
                 let finished = node.finish();
@@ -211,6 +240,7 @@ fn a_corrupt_byte_is_rejected_or_harmless() {
             }
         }
     }
+
     assert!(refusals > 0);
 }
 
@@ -222,6 +252,7 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
     assert!(mounted.as_ref().is_ok_and(|mounted| mounted.status.success()), "{mounted:?}");
     let mut node = start(&folder, 1);
     write_everything(&mut node);
+
     // Another file fills the rest of the disk.
     let mut size = 4 << 20;
     let filler = folder.0.join("filler");
@@ -234,6 +265,7 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
         }
     }
     let _ = fs::write(&filler, vec![1; 4 << 20]);
+
     let text = "x".repeat(200);
     let mut acknowledged = 0;
     let refused = loop {
@@ -244,9 +276,11 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
         acknowledged += 1;
         assert!(acknowledged < 20_000, "the disk should have filled up");
     };
+
     assert_error(&refused, 11, &["disk is full"], "a broadcast");
     node.expect_error(r#""type":"add","delta":1"#, 11, &["disk is full"]);
-    has_what_was_acknowledged(&mut node, acknowledged);
+    assert_has_acknowledged(&mut node, acknowledged);
+
     fs::remove_file(&filler).unwrap();
     let deadline = Instant::now() + TIMEOUT;
     while node.ask(r#""type":"broadcast","message":"later""#).kind() == "error" {
@@ -255,14 +289,16 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
     }
     kill(node);
     let mut node = start(&folder, 1);
-    has_what_was_acknowledged(&mut node, acknowledged + 1);
+    assert_has_acknowledged(&mut node, acknowledged + 1);
     drop(node);
+
     // Lazily, because a process that another test is starting holds copies of our file descriptors until its `exec`.
     assert!(Command::new("umount").arg("-l").arg(folder.path()).status().unwrap().success());
 }
 
+/// Checks for the key and the two values of [`write_everything`], and for this many further values.
 #[track_caller]
-fn has_what_was_acknowledged(node: &mut Node, values: usize) {
+fn assert_has_acknowledged(node: &mut Node, values: usize) {
     let digest = node.ask(r#""type":"digest""#);
     assert_eq!(digest.integer("count"), 2 + values as i64);
     assert!(node.ask(r#""type":"kv_read","key":"k""#).text.contains(r#""value": "v""#));
@@ -276,6 +312,7 @@ fn with_faults(folder: &Folder, faults: &Folder) -> Node {
     let built =
         Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(source).arg("-ldl").status();
     assert!(built.unwrap().success(), "cc should build the fault injection library");
+
     let env = [("LD_PRELOAD", library.to_str().unwrap()), ("DISK_FAULTS", faults.path())];
     let mut node = Node::spawn_with_env(&["--data-dir", folder.path()], &env);
     node.init(2);
@@ -285,17 +322,22 @@ fn with_faults(folder: &Folder, faults: &Folder) -> Node {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn a_stalled_disk_delays_only_acknowledgements() {
-    let (folder, faults) = (Folder::new("stall"), Folder::new("stall-faults"));
+    let folder = Folder::new("stall");
+    let faults = Folder::new("stall-faults");
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
+
     fs::write(faults.0.join("stall"), "").unwrap();
     let (line, held) = node.request(r#""type":"broadcast","message":3"#);
     node.send(&line);
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","inc":5,"digest":{"n2@5":1},"data":[["n2@5",0,77]],"want":1,"msg_id":1}}"#);
+
     // The peer's value is visible, and the staged value is not.
     let read = node.expect(r#""type":"digest""#, &node_digest(&[1, 77]));
     assert_eq!(read.integer("count"), 3);
-    has_everything_but_the_count(&mut node);
+    assert_has_key_and_counter(&mut node);
+
+    // The node acknowledges the peer's entry, and does not send its staged value.
     let answered = |node: &Node| node.peer_lines.iter().any(|line| line.text.contains(r#""n2@5": 1"#));
     let deadline = Instant::now() + TIMEOUT;
     while !answered(&node) {
@@ -305,7 +347,9 @@ fn a_stalled_disk_delays_only_acknowledgements() {
             node.peer_lines.push(line);
         }
     }
-    assert!(node.peer_lines.iter().all(|line| !line.text.contains("[\"n1") || !line.text.contains(", 3]")));
+    let has_staged_value = |text: &str| text.contains("[\"n1") && text.contains(", 3]");
+    assert!(!node.peer_lines.iter().any(|line| has_staged_value(&line.text)));
+
     fs::remove_file(faults.0.join("stall")).unwrap();
     assert_eq!(node.reply().in_reply_to(), Some(held));
 }
@@ -314,12 +358,15 @@ fn a_stalled_disk_delays_only_acknowledgements() {
 fn node_digest(integers: &[i64]) -> String {
     let mut node = Node::start(1, &[]);
     node.ask(r#""type":"broadcast","message":"two""#);
-    integers.iter().for_each(|int| drop(node.ask(&format!(r#""type":"broadcast","message":{int}"#))));
+    for int in integers {
+        node.ask(&format!(r#""type":"broadcast","message":{int}"#));
+    }
+
     let reply = node.ask(r#""type":"digest""#);
     format!(r#""type": "digest_ok", "digest": "{}", "count": {}"#, reply.string("digest"), 1 + integers.len())
 }
 
-fn has_everything_but_the_count(node: &mut Node) {
+fn assert_has_key_and_counter(node: &mut Node) {
     for (request, part) in READS.iter().filter(|(request, _)| !request.contains("digest")) {
         let reply = node.ask(request);
         assert!(reply.text.contains(part), "{part} is not in {}", reply.text);
@@ -329,9 +376,11 @@ fn has_everything_but_the_count(node: &mut Node) {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn a_failed_sync_exits_and_loses_no_acknowledged_write() {
-    let (folder, faults) = (Folder::new("fail"), Folder::new("fail-faults"));
+    let folder = Folder::new("fail");
+    let faults = Folder::new("fail-faults");
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
+
     fs::write(faults.0.join("fail"), "").unwrap();
     let (line, _) = node.request(r#""type":"broadcast","message":3"#);
     node.send(&line);
@@ -341,25 +390,27 @@ fn a_failed_sync_exits_and_loses_no_acknowledged_write() {
         "{finished:?}"
     );
     assert!(finished.stderr.contains("disk"), "{}", finished.stderr);
+
     let mut node = start(&folder, 2);
-    has_everything_but_the_count(&mut node);
+    assert_has_key_and_counter(&mut node);
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn reads_continue_while_the_staging_queue_is_full() {
-    let (folder, faults) = (Folder::new("backlog"), Folder::new("backlog-faults"));
+    let folder = Folder::new("backlog");
+    let faults = Folder::new("backlog-faults");
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
+
     fs::write(faults.0.join("stall"), "").unwrap();
     // More changes than can be staged.
-    let changes: String =
-        (0..17_000).map(|value| node.request(&format!(r#""type":"broadcast","message":{value}"#)).0 + "\n").collect();
-    node.send_bytes(changes.as_bytes());
+    send_broadcasts(&mut node, 17_000);
     for _ in 0..20 {
         let (read, _) = node.request(r#""type":"kv_read","key":"k""#);
         node.send(&read);
     }
+
     let mut answered = 0;
     while answered < 20 {
         let line = node.next_line(TIMEOUT).expect("reads should not wait for the disk");
@@ -371,12 +422,15 @@ fn reads_continue_while_the_staging_queue_is_full() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn a_slow_disk_does_not_prevent_the_final_push() {
-    let (folder, faults) = (Folder::new("slow-end"), Folder::new("slow-end-faults"));
+    let folder = Folder::new("slow-end");
+    let faults = Folder::new("slow-end-faults");
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
+
     fs::write(faults.0.join("stall"), "").unwrap();
     let (line, _) = node.request(r#""type":"broadcast","message":333"#);
     node.send(&line);
+
     let stall = faults.0.join("stall");
     // A process that is suspended for this long drops its queued input.
     let heals = std::thread::spawn(move || {
@@ -385,6 +439,7 @@ fn a_slow_disk_does_not_prevent_the_final_push() {
     });
     let finished = node.finish();
     heals.join().unwrap();
+
     assert!(finished.rest.iter().any(|line| line.text.contains("333")), "{:?}", finished.rest);
 }
 

@@ -56,7 +56,10 @@ impl Cluster {
         let ids = node_ids(count);
         let shared = Arc::new(Shared::default());
         let (to_router, from_nodes) = mpsc::channel();
-        let (mut children, mut stdins, mut stderrs) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut children = Vec::new();
+        let mut stdins = Vec::new();
+        let mut stderrs = Vec::new();
         for node in 0..count {
             let mut child = command()
                 .args(args)
@@ -67,6 +70,7 @@ impl Cluster {
                 .expect("the program should start");
             stdins.push(Arc::new(Mutex::new(child.stdin.take())));
             stderrs.push(Log::of(&mut child));
+
             let stdout = child.stdout.take().expect("stdout is a pipe");
             let to_router = to_router.clone();
             thread::spawn(move || {
@@ -74,12 +78,15 @@ impl Cluster {
             });
             children.push(child);
         }
+
+        // The router exits once all nodes have closed their output, so no other sender may remain.
         drop(to_router);
         let router = Router::new(&ids, stdins.clone(), Arc::clone(&shared), delay);
         thread::spawn(move || router.run(&from_nodes));
 
         let next_request = AtomicU64::new(1);
         let cluster = Self { ids, children, stdins, stderrs, shared, next_request, started: Instant::now() };
+
         let requests: Vec<u64> = (0..count)
             .map(|node| {
                 let id = &cluster.ids[node];
@@ -118,6 +125,7 @@ impl Cluster {
             if let Some(reply) = seen.replies.remove(&request) {
                 return reply;
             }
+
             let left = deadline.saturating_duration_since(Instant::now());
             assert!(!left.is_zero(), "no reply to request {request}");
             seen = self.shared.changed.wait_timeout(seen, left).unwrap_or_else(PoisonError::into_inner).0;
@@ -174,6 +182,7 @@ impl Cluster {
         for stdin in &self.stdins {
             *lock(stdin) = None;
         }
+
         for (child, id) in self.children.iter_mut().zip(&self.ids) {
             let status = wait_for_exit(child, TIMEOUT).unwrap_or_else(|| panic!("{id} did not exit at end of input"));
             assert!(status.success(), "{id}: {status:?}");
@@ -182,6 +191,7 @@ impl Cluster {
             let stderr = stderr.read_to_end();
             assert!(!stderr.contains("panicked"), "{id}: {stderr}");
         }
+
         let seen = self.seen();
         assert!(seen.violations.is_empty(), "{:#?}", seen.violations);
         assert!(seen.replies.is_empty(), "unexpected replies: {:#?}", seen.replies);
@@ -246,7 +256,9 @@ impl Router {
     }
 
     fn route(&mut self, node: usize, raw: &[u8]) {
-        let (checked, now) = (self.checks[node].line(raw), self.now());
+        let checked = self.checks[node].line(raw);
+        let now = self.now();
+
         let mut seen = lock(&self.shared.seen);
         seen.lines += 1;
         match checked {
@@ -265,6 +277,7 @@ impl Router {
                 (None, None) => seen.violations.push(format!("neither a reply nor for a node: {}", line.text)),
             },
         }
+
         drop(seen);
         self.shared.changed.notify_all();
     }

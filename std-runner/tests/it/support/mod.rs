@@ -126,12 +126,15 @@ impl Check {
 
     fn text(&mut self, text: &str) -> Result<Line, String> {
         let mut message: Map<String, Value> = serde_json::from_str(text).map_err(|e| e.to_string())?;
+
         // Unlike the rest of the reply, the counters contain no whitespace.
         let counters =
             text.split_once("\"stats\": {").and_then(|(_, rest)| rest.split_once('}')).map_or("", |(all, _)| all);
-        if !separators_are_canonical(&text.replacen(counters, "", usize::from(!counters.is_empty()))) {
+        let without_counters = if counters.is_empty() { text.to_owned() } else { text.replacen(counters, "", 1) };
+        if !separators_are_canonical(&without_counters) {
             return Err("separators are not `, ` and `: `".into());
         }
+
         if message.keys().ne(["src", "dest", "body"]) {
             return Err("envelope keys are not src, dest, body".into());
         }
@@ -145,6 +148,7 @@ impl Check {
         if !self.known.contains(&dest) || self.sources.contains(&dest) {
             return Err(format!("`dest` is not one of {:?}", self.known));
         }
+
         if body.keys().next().is_none_or(|key| key != "type") || !body["type"].is_string() {
             return Err("the body does not begin with `type`".into());
         }
@@ -157,6 +161,7 @@ impl Check {
         if body["msg_id"].as_u64() != Some(self.next_msg_id) {
             return Err(format!("`msg_id` is not {}", self.next_msg_id));
         }
+
         self.next_msg_id += 1;
         Ok(Line { text: text.to_owned(), src, dest, body })
     }
@@ -165,7 +170,9 @@ impl Check {
 /// Whether there is one space after every comma and colon outside of strings, and no other white space.
 fn separators_are_canonical(text: &str) -> bool {
     let bytes = text.as_bytes();
-    let (mut in_string, mut at) = (false, 0);
+    let mut in_string = false;
+    let mut at = 0;
+
     while let Some(&byte) = bytes.get(at) {
         match byte {
             b'\\' if in_string => at += 1,
@@ -191,6 +198,7 @@ fn lines_of(pipe: impl Read + Send + 'static) -> Receiver<Vec<u8>> {
     receiver
 }
 
+/// Passes each line to `wanted`, until that returns false or the pipe is closed.
 fn for_each_line(pipe: impl Read, mut wanted: impl FnMut(Vec<u8>) -> bool) {
     let mut pipe = BufReader::new(pipe);
     loop {
@@ -228,7 +236,9 @@ impl Log {
 
     /// Waits until the process closes stderr, and returns the whole log.
     fn read_to_end(&mut self) -> String {
-        self.lines.iter().for_each(|line| self.text += &String::from_utf8_lossy(&line));
+        for line in &self.lines {
+            self.text += &String::from_utf8_lossy(&line);
+        }
         std::mem::take(&mut self.text)
     }
 }

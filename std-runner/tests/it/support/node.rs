@@ -165,6 +165,7 @@ impl Node {
     pub(crate) fn ask(&mut self, fields: &str) -> Line {
         let (line, msg_id) = self.request(fields);
         self.send(&line);
+
         let reply = self.reply();
         assert_eq!(
             (reply.in_reply_to(), &*reply.dest),
@@ -214,6 +215,7 @@ impl Node {
         while let Some(line) = self.next_line(deadline.saturating_duration_since(Instant::now())) {
             rest.push(line);
         }
+
         let status = wait_for_exit(&mut self.child, deadline.saturating_duration_since(Instant::now()));
         let status = status.expect("the node should exit at end of input");
         Finished { status, rest, stdout: std::mem::take(&mut self.printed), stderr: self.log.read_to_end() }
@@ -244,6 +246,7 @@ pub(crate) fn assert_error(reply: &Line, code: i64, needles: &[&str], request: &
     let request = shorten(request);
     assert_eq!(reply.keys(), ["type", "code", "text", "in_reply_to", "msg_id"], "to {request}: {}", reply.text);
     assert_eq!((reply.kind(), reply.integer("code")), ("error", code), "to {request}: {}", reply.text);
+
     let text = without_thousands_separators(reply.string("text"));
     for needle in needles {
         let named = needle.split('|').any(|either| text.contains(either));
