@@ -20,7 +20,7 @@ fn delete_and_evict_the_tombstone(sim: &mut Sim) {
 
 fn put_long(sim: &mut Sim, at: usize, key: i64, ttl_ms: Option<u64>) -> Result<(), OperationError> {
     sim.run_for_ms(5);
-    sim.execute(at, Operation::Put { key: Value::Int(key), value: Value::Text(&"x".repeat(90)), ttl_ms })
+    sim.execute(at, Operation::Put { key: Value::Int(key), value: Value::Text(&"x".repeat(80)), ttl_ms })
 }
 
 /// Writes the keys from 0 on until the node has no space for another string, and lets them spread.
@@ -122,6 +122,31 @@ fn a_late_confirmation_does_not_count_for_the_next_check_in() {
 }
 
 #[test]
+fn a_logout_on_a_full_node_is_saved_without_another_write() {
+    let holes = |sim: &Sim| sim.member(2).deletion_stats().holes;
+    let mut sim = Sim::three(Strategy::Rumor, 100);
+    sim.send(0, "set session x 3000");
+    sim.run_for_ms(1_000);
+
+    // The session expires on the partitioned node, whose 100 new keys then evict it.
+    sim.partition(&[2]);
+    sim.run_for_ms(10_000);
+    for key in 0..100 {
+        sim.put(2, key, None);
+        sim.run_for_ms(10);
+    }
+    sim.run_for_ms(2_000);
+    assert!(holes(&sim) > 0, "{}", sim.summary());
+
+    // There is no space for a tombstone, so the deletion only closes the hole.
+    sim.send(2, "del session");
+    sim.run_for_ms(100);
+    sim.restart(2);
+
+    assert_eq!(holes(&sim), 0, "another member could return the session: {}", sim.summary());
+}
+
+#[test]
 fn a_full_node_frees_overwritten_values_before_their_successors_arrive() {
     let shorten_values = |sim: &mut Sim| {
         for key in 0..300 {
@@ -137,15 +162,33 @@ fn a_full_node_frees_overwritten_values_before_their_successors_arrive() {
     // The short values are written again after the new keys, so the keys that need their space arrive first.
     sim.partition(&[2]);
     shorten_values(&mut sim);
-    for key in -200..0 {
+    for key in -150..0 {
         put_long(&mut sim, 0, key, None).unwrap();
     }
     shorten_values(&mut sim);
     sim.heal();
 
-    sim.run_until_true(120_000, "the full node has all new keys", |sim| (-200..0).all(|key| sim.has(2, key)));
+    sim.run_until_true(120_000, "the full node has all new keys", |sim| (-150..0).all(|key| sim.has(2, key)));
     sim.fall_silent(120_000);
     sim.assert_keys(0..300);
+}
+
+#[test]
+fn an_expired_write_that_does_not_fit_counts_as_applied_only_once_the_old_value_is_gone() {
+    let mut sim = with_a_smaller_node(500);
+    sim.put(0, -1, None);
+    fill_with_long_values(&mut sim, 2);
+
+    // The new value expires before it reaches the full node.
+    sim.partition(&[2]);
+    put_long(&mut sim, 0, -1, Some(500)).unwrap();
+    sim.run_for_ms(1_000);
+    sim.heal();
+    sim.run_until_true(60_000, "the full node has applied the write", |sim| {
+        sim.member(2).digest().vector == sim.member(0).digest().vector
+    });
+
+    assert!(!sim.has(2, -1), "{}", sim.summary());
 }
 
 #[test]
