@@ -165,7 +165,6 @@ fn a_set_keeps_the_values_of_a_roaming_sensor_with_one_row_and_the_smallest_fram
 }
 
 /// What all nodes send per reading.
-#[derive(Debug)]
 struct Cost {
     frames: u64,
     /// Without the headers of the frames.
@@ -202,7 +201,10 @@ fn a_dead_sensor_makes_a_reading_at_most_three_times_as_expensive() {
     for interval_ms in [None, Some(RADIO_INTERVAL_MS)] {
         let [lossless, lossy, one_dead] =
             [(8, 0.0), (8, 0.2), (7, 0.2)].map(|(alive, loss)| cost_per_reading(alive, loss, interval_ms, 0));
-        println!("interval {interval_ms:?}: {lossless:?}, with loss {lossy:?}, and with a dead sensor {one_dead:?}");
+
+        for (case, cost) in [("without loss", &lossless), ("with loss", &lossy), ("with a dead sensor", &one_dead)] {
+            println!("interval {interval_ms:?}, {case}: {} frames, {} bytes", cost.frames, cost.bytes);
+        }
         assert!(one_dead.bytes <= 3 * lossy.bytes);
     }
 }
