@@ -350,16 +350,17 @@ fn a_false_convergence_claim_lasts_until_the_next_change() {
         forge(&mut sim, 2, 0, &format!(r#""inc":1000002,"sum":"{sum}","agree":"{name}:all","msg_id":99999"#));
         assert!(sim.node(0).is_settled(), "{strategy:?}: the node should believe the false claim");
 
+        // n0 can reach n1 again. With `rumor`, it sees no reason to send; with `relay`, the value arrives despite the
+        // claim. Authentication does not help against a lying member.
+        sim.cuts_mut().remove(0, 1);
         sim.run_for_ms(60_000);
-        // Even then n1 gets the value only if another node sends it. Authentication does not help against a lying
-        // member.
-        sim.heal();
         let is_missing = |sim: &Sim| !State::of(sim.node(1)).set.contains("Int(42)");
-        eprintln!("{strategy:?}: a minute later n1 is missing the value: {}", is_missing(&sim));
+        assert_eq!(is_missing(&sim), strategy == Strategy::Rumor, "{strategy:?}: a minute after the false claim");
 
+        sim.heal();
         sim.broadcast(1, 43);
         sim.converge(60_000);
-        assert!(!is_missing(&sim));
+        assert!(!is_missing(&sim), "{strategy:?}: the next change should end the false claim");
         sim.fall_silent(120_000);
     }
 }
