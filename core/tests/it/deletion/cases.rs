@@ -1,7 +1,7 @@
 //! Single faults of deletion, each with its cause arranged. `faults/overtaking_deletions.rs` has those of gaps.
 
 use rumormill_core::storage::Limits;
-use rumormill_core::{Config, Operation, Options, Strategy, Value};
+use rumormill_core::{Config, Member, Operation, Options, Strategy, Value};
 
 use crate::support::{CALM, Sim, limits};
 
@@ -73,12 +73,12 @@ fn idle_nodes_free_a_deleted_counter_after_a_partition() {
 
         // Nodes that agree send no gossip, so only a check-in can notice the heal.
         execute(&mut sim, Operation::CounterDelete { name: "hits" });
-        while !sim.nodes().all(|node| node.is_settled()) {
+        while !sim.nodes().all(Member::is_settled) {
             sim.step(u64::MAX).expect("an unsettled node has a timer");
         }
         sim.partition(&[WRITER]);
         sim.run_for_ms(8_000);
-        assert!(sim.nodes().any(|node| node.store().map.hidden() > 0), "{strategy:?}: nothing is left to free");
+        assert!(sim.nodes().any(|node| node.store().map.hidden() > 0), "{strategy:?}: a hidden entry must remain");
 
         // Blocked check-ins are 10 s apart.
         sim.heal();

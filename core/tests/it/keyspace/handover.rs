@@ -7,7 +7,7 @@ use super::*;
 impl Sim {
     pub(super) fn start_leaving(&mut self, at: usize) {
         self.let_members_change();
-        self.with_member(at, |member, now| member.leave(now)).unwrap();
+        self.with_member(at, Member::leave).unwrap();
     }
 
     /// Stops a leaving node as soon as it may exit.

@@ -485,7 +485,7 @@ fn a_truncated_notice_of_a_stale_incarnation_is_sent_once() {
         let ids = names(60);
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
         let mut one = with_small_messages(strategy, &ids, 0);
-        for id in ids[1..].iter() {
+        for id in &ids[1..] {
             one.receive(id, r#""inc":9,"digest":{}"#);
         }
         let request = format!(r#""inc":9,"sum":"{NOTHING}","agree":"{}","digest":{{}},"want":1"#, one.view());
