@@ -61,14 +61,14 @@ def removals() -> Iterator[Command]:
     """Each of these runs in steps, and leaves a few members at both ends."""
     count = 67_000
     names = [f"{at:05}" for at in range(count)]
-    for step, *removal in (
-        (1, "ZREMRANGEBYSCORE", "z", "(9", count - 10),
-        (1, "ZREMRANGEBYRANK", "z", 10, -11),
-        (0, "ZREMRANGEBYLEX", "z", "[00010", f"({count - 10}"),
-        (1, "ZREM", "z", "absent", *names[10:-10], names[10]),
+    for step, removal in (
+        (1, command("ZREMRANGEBYSCORE", "z", "(9", count - 10)),
+        (1, command("ZREMRANGEBYRANK", "z", 10, -11)),
+        (0, command("ZREMRANGEBYLEX", "z", "[00010", f"({count - 10}")),
+        (1, command("ZREM", "z", "absent", *names[10:-10], names[10])),
     ):
         yield command("ZADD", "z", *(word for at, name in enumerate(names) for word in (at * step, name)))
-        yield from (command(*removal), command("ZRANGE", "z", 0, -1), command("DEL", "z"))
+        yield from (removal, command("ZRANGE", "z", 0, -1), command("DEL", "z"))
 
 
 def script_sizes(excess: int) -> Iterator[Command]:
