@@ -13,6 +13,7 @@ use super::sets::NodeSet;
 pub(crate) enum Limit {
     DeadSender,
     RemovedSender,
+    UnsavedDeletion,
 }
 
 impl fmt::Display for Limit {
@@ -20,6 +21,7 @@ impl fmt::Display for Limit {
         f.write_str(match self {
             Self::DeadSender => "a dead process's late write reaches a node that has restarted without the deletion",
             Self::RemovedSender => "a removed node's write, which the deleting node never saw, arrives after the purge",
+            Self::UnsavedDeletion => "a crash keeps a write that was waiting for the disk, but not its deletion",
         })
     }
 }
@@ -31,6 +33,8 @@ pub(super) struct Fate {
     pub(super) lost_by: NodeSet,
     /// For a value, whether it was deleted by a node that had not applied it.
     pub(super) is_deleted_unseen: bool,
+    /// For a value, whether its author received its deletion while the value was waiting for the disk.
+    pub(super) is_deleted_while_staged: bool,
     /// For a value, the limit by which it has escaped its deletion.
     pub(super) escape: Option<Limit>,
 }
@@ -39,6 +43,7 @@ impl Fate {
     /// Packs the fate into one integer, which is 0 if nothing has happened.
     pub(super) fn word(self) -> u64 {
         let escape = self.escape.map_or(0, |limit| limit as u64 + 1);
-        u64::from(self.lost_by.bits()) << 16 | u64::from(self.is_deleted_unseen) << 8 | escape
+        let flags = u64::from(self.is_deleted_while_staged) << 1 | u64::from(self.is_deleted_unseen);
+        u64::from(self.lost_by.bits()) << 16 | flags << 8 | escape
     }
 }

@@ -356,6 +356,7 @@ impl<S: Application> World<S> {
         self.note_process_exit(at);
         self.start_node(at, incarnation, disk.after_crash(), recipe, cache)?;
         self.note_lost_deletions(at, &before);
+        self.note_recovered_value(at);
         if recipe.configs[at].durable && !loses_disk {
             self.check_kept(at, &before)?;
         }
@@ -533,6 +534,7 @@ impl<S: Application> World<S> {
         let before = self.before(at);
         self.apply(at, &before, &input, cache)?;
         self.note_arrival(at, source, &before);
+        self.note_staged_values(at);
         self.check_step(at, &before, recipe)
     }
 

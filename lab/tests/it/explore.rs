@@ -277,6 +277,19 @@ fn a_late_write_of_a_dead_process_is_a_documented_limit_only_at_a_restarted_node
 }
 
 #[test]
+fn a_write_that_outlives_its_unsaved_deletion_is_a_documented_limit() {
+    let options = Options { nodes: 2, disks: true, ..detours(Strategies::Relay, 0) };
+    let steps = ["write store n0", "write delete n1", "persist n1", "deliver n1>n0 1", "crash-written n0"];
+    let steps = steps.iter().map(|step| step.parse().unwrap()).collect();
+
+    let replayed = replay(&Trail { options, steps }, ON_FIXED_STORAGE).unwrap();
+
+    assert_eq!(replayed.skipped, [], "{}", replayed.told);
+    assert_eq!(replayed.violation, None, "{}", replayed.told);
+    assert!(replayed.told.contains("Documented limit: a crash keeps a write"), "{}", replayed.told);
+}
+
+#[test]
 fn an_unseen_write_of_a_removed_node_is_a_documented_limit_only_from_an_unknown_incarnation() {
     let removal = ["write store n0", "kill n0", "write delete n1", "remove n1 n0"];
 

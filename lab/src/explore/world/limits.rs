@@ -40,6 +40,43 @@ impl<S: Application> World<S> {
         }
     }
 
+    /// Marks the values that wait for a node's disk, although the node has already received their deletion.
+    pub(super) fn note_staged_values(&mut self, at: usize) {
+        for position in 0..self.writes.len() {
+            let epoch = self.snapshots[at].own.epoch;
+            let contents = &self.snapshots[at].contents;
+            let value = &self.writes[position];
+            let is_staged = value.kind == Kind::Store && value.is_in_row(at, epoch) && !contents.has_applied(value);
+            let deletes_it = |write: &Write| {
+                write.kind == Kind::Delete && write.stamp_us >= value.stamp_us && contents.has_applied(write)
+            };
+
+            if is_staged && self.writes.iter().any(deletes_it) {
+                Rc::make_mut(&mut self.writes)[position].fate.is_deleted_while_staged = true;
+            }
+        }
+    }
+
+    /// Marks the value that a node has recovered without the deletion that arrived during its disk write. The node has
+    /// confirmed that deletion with a digest that did not show the value, so its peers may have purged it.
+    pub(super) fn note_recovered_value(&mut self, at: usize) {
+        let contents = &self.snapshots[at].contents;
+        let has_escaped = |value: &Write| {
+            value.node == at
+                && value.fate.is_deleted_while_staged
+                && contents.holds(value, &self.writes)
+                && self.has_lost_deletion_of(value, at)
+        };
+
+        if let Some(position) = self.writes.iter().position(has_escaped) {
+            Rc::make_mut(&mut self.writes)[position].fate.escape = Some(Limit::UnsavedDeletion);
+        }
+    }
+
+    fn has_lost_deletion_of(&self, value: &Write, at: usize) -> bool {
+        self.writes.iter().any(|write| write.stamp_us >= value.stamp_us && write.fate.lost_by.contains(at))
+    }
+
     /// Marks the value that has become visible on a node, if a documented limit lets it escape a deletion.
     pub(super) fn note_arrival(&mut self, at: usize, source: Source<'_>, before: &Before) {
         let contents = &self.snapshots[at].contents;
@@ -65,9 +102,7 @@ impl<S: Application> World<S> {
     /// the watermark, it must drop such a message.
     fn meets_dead_sender(&self, value: &Write, at: usize, source: Source<'_>, before: &Before) -> bool {
         let is_from_dead_process = matches!(source, Source::Message(flight) if flight.is_from_dead_process);
-        let is_lost_deletion = |write: &Write| write.stamp_us >= value.stamp_us && write.fate.lost_by.contains(at);
-
-        is_from_dead_process && before.watermark_us < value.stamp_us && self.writes.iter().any(is_lost_deletion)
+        is_from_dead_process && before.watermark_us < value.stamp_us && self.has_lost_deletion_of(value, at)
     }
 
     /// Whether a value comes from a removed node after the purge of its deletion. A removal covers only the incarnations
