@@ -17,6 +17,7 @@ use crate::protocol::ballot::{ConfirmedRound, Frontiers};
 const QUEUED_ROUNDS_MAX: usize = 64;
 /// A member is behind once a round has taken this long to arrive, and until one takes less than half as long.
 const BEHIND_US: u64 = 5_000_000;
+/// One round is timed per interval, because each sample copies a version vector.
 const SAMPLE_INTERVAL_US: u64 = 500_000;
 
 /// The row in which the latest primary writes.
@@ -153,6 +154,7 @@ impl Follower {
         }
         self.answer.challenge = None;
 
+        // In a full queue, this round replaces the last one.
         self.arriving.truncate(QUEUED_ROUNDS_MAX - 1);
         self.arriving.push_back((id, round));
     }

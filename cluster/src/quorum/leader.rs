@@ -498,6 +498,8 @@ impl Leader {
             if !stores(member, &vote.frontiers) {
                 continue;
             }
+
+            // Entries cannot be fetched from a voter that the core does not know, so its vote does not count yet.
             let Some(voter) = member.index_of(name) else { continue };
 
             // Frontiers alone prove nothing after a torn transfer. An equal digest does, and so does a confirmed round

@@ -164,6 +164,8 @@ impl Quorum {
     ) -> Self {
         let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         messenger.listen(Topic::Quorum, move |peer, body| {
+            // A message that cannot be parsed or queued counts as lost, which is safe: see `INBOX_CAPACITY`. It is no
+            // vote and no confirmation, so a leader that gets only such messages gives up its term.
             if let Ok(message) = serde_json::from_slice(body) {
                 let _ = sender.try_send((Arc::clone(peer), message));
             }
@@ -216,7 +218,8 @@ impl Quorum {
     pub(crate) fn is_disk_stalled(&self) -> bool {
         let is_overdue = |since: Instant| since.elapsed() >= Duration::from_micros(STALL_TIMEOUT_US);
 
-        // A full copy-on-write file system cannot even overwrite the record.
+        // A full copy-on-write file system cannot even overwrite the record. That must not count as a stall, or with
+        // full disks everywhere each leader would give up its term, and no primary would serve reads.
         let is_record_stalled =
             self.unsaved_since.is_some_and(|since| !self.status.replica().is_disk_full && is_overdue(since));
         is_record_stalled || self.logging_since.is_some_and(is_overdue)
@@ -278,7 +281,8 @@ impl Quorum {
         if self.term != term {
             self.term = term;
             let now = self.clock.now();
-            // Removes the floor that the previous term has set.
+            // The previous term's floor has widened the limit on how far the clock may be ahead of the wall clock.
+            // Without this call, the configured limit would not apply again. The next term sets its own floor.
             member.raise_clock(now, None);
             self.leader =
                 term.map(|term| Leader::new(term, Window::new(self.status.value_bytes_max()), now.at.as_micros()));
@@ -394,6 +398,8 @@ impl Quorum {
             return Some(own);
         }
 
+        // Enough for a full window and one value of the largest size in base64. A follower that no longer hears the
+        // primary counts ever more changes as unconfirmed, and needs this bound on the size of its message.
         let bytes_max = || 3 * self.status.value_bytes_max() / 2 + HUGE_BYTES;
         let received = self.follower.unconfirmed(member, bytes_max)?;
         // A full member has gaps, and needs the deletions behind them.
@@ -411,10 +417,14 @@ impl Quorum {
             }
         }
 
-        // Answers can make the next request due. One that is due after the second pass is sent by the next flush, for
-        // which `next_deadline` wakes the task.
+        // `advance` can make the next request due, for example by completing the take-over, and the second pass sends
+        // it. This node answers its own requests, so further passes could go on and keep the task from its other work.
+        // A request that is due after the second pass waits for the next flush, which `next_deadline` brings about.
         for _ in 0..2 {
             has_news |= self.send_due_request(member, now);
+
+            // A diskless node has saved its record after this call, and can answer in the same pass. Safety does not
+            // depend on the order, because `poll_answer` waits for the saved term itself.
             self.start_saving();
             has_news |= self.send_due_answer(member, now);
             if !has_news {
@@ -470,6 +480,7 @@ impl Quorum {
                 }
             }
             (Message::Answer(answer), Some(leader)) => leader.receive(from, answer, &mut self.record),
+            // A late answer for a term that has ended here. The batches that waited for it have already failed.
             (Message::Answer(_), None) => {}
         }
     }

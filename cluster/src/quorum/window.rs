@@ -2,10 +2,12 @@
 
 use std::collections::VecDeque;
 
-/// A member merges a message in one step, and its queue of events has twice this capacity.
+/// A member merges a message in one step, and its queue of events has twice this capacity. The other half is for the
+/// batch that exceeds the window: after an overflow, the member would have to rebuild its index.
 const CHANGES_MAX: u64 = 8_192;
-/// The bytes of a window are a quarter of the largest value, within these limits.
+/// A window is all that the primary can write per round trip, so it is at least as large as an ordinary message.
 const BYTES_MIN: usize = 1 << 20;
+/// Every member holds a window in memory as one message, and confirms none of it until the last byte has arrived.
 const BYTES_MAX: usize = 4 << 20;
 
 /// A sequence number of this node, and [`Member::written_bytes`](rumormill_core::Member::written_bytes) at that change.
@@ -27,6 +29,7 @@ pub(super) struct Window {
 
 impl Window {
     pub(super) fn new(value_bytes_max: usize) -> Self {
+        // The largest value is a share of the memory budget, so the window shrinks with a small budget too.
         Self { bytes_max: (value_bytes_max / 4).clamp(BYTES_MIN, BYTES_MAX), ..Self::default() }
     }
 
@@ -43,7 +46,8 @@ impl Window {
         if latest.seq <= self.confirmed.seq {
             self.confirmed = latest;
         } else {
-            // Only the newest marks give way. A missing mark makes the window count too many bytes, never too few.
+            // When the queue is full, `latest` replaces the last mark. Without that mark, `confirm` keeps the bytes of
+            // an earlier one, so the window counts too many bytes, never too few.
             self.marks.truncate(CHANGES_MAX as usize);
             self.marks.push_back(latest);
         }
@@ -57,6 +61,7 @@ impl Window {
     }
 
     pub(super) fn bytes(&self, latest: Mark) -> usize {
+        // The count of written bytes wraps around, so only the difference has a meaning.
         latest.bytes.wrapping_sub(self.confirmed.bytes)
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::record::Record;
 use crate::protocol::ballot::{ConfirmedRound, Frontiers};
 
-/// Keeps a version vector within the size limit of a peer message.
+/// Keeps a version vector within the size limit of a peer message. See [`frontiers`] for the rows beyond it.
 const ROWS_MAX: usize = 16_384;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -109,6 +109,11 @@ pub(crate) enum Rows {
 }
 
 /// The version vector, starting with the rows that have changed last.
+///
+/// Only the first [`ROWS_MAX`] rows are listed, and the receiver does not wait for the others. A round still covers the
+/// primary's own writes, because [`Round::seq`] is checked separately. A vote has no such field. Rule *Take-over*
+/// therefore assumes that fewer than [`ROWS_MAX`] rows come before one with an acknowledged write that the claimant is
+/// missing. Otherwise the claimant may start to serve before gossip has delivered that write.
 pub(crate) fn frontiers(member: &Member<Heap>, rows: Rows) -> Frontiers {
     // The receiver need not know a row without changes, so `stores` could never succeed with one.
     let has_changes = |row: &&Row| row.frontier > 0;

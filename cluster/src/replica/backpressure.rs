@@ -13,8 +13,9 @@ use super::throttle::{Progress, Throttle};
 use crate::protocol::ballot::PrimaryMode;
 use crate::status::{Peer, Phase, Status, describe_throttling};
 
-/// While the disk is backlogged, writes wait for at most this long. After that the core rejects writes when its
-/// staging buffer is full. Writes keep waiting if the backlog takes more than a small part of the free memory.
+/// While the disk is backlogged, writes wait for at most this long, so that a stalled disk does not block the queue
+/// forever. After that the core stages writes again, and rejects them once its staging buffer is full. Writes keep
+/// waiting if the backlog takes more than a small part of the free memory.
 const DISK_BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
 /// That part is one in this many. A staged change is in memory three times, so the backlog then takes a quarter.
 const BACKLOG_WORKSPACE_PARTS: usize = 12;
@@ -22,7 +23,8 @@ const BACKLOG_WORKSPACE_PARTS: usize = 12;
 /// limits bound that step. They also keep its events within the core's queue.
 const BACKLOG_CHANGES: u64 = 8_192;
 const BACKLOG_BYTES: usize = 2 << 20;
-/// A writer that sends this much gossip in one tick polls the members that it does not hear from anyway.
+/// A node that sends this much gossip in one tick is busy. It then requests a digest from each silent member that has
+/// not acknowledged its changes.
 const BUSY_BYTES: usize = 64 << 10;
 /// A member that has been silent for this long may be down, although its connection has not timed out yet.
 const SILENCE_MAX_MS: u64 = 2_000;
@@ -76,7 +78,9 @@ impl Backpressure {
 
         let staged_bytes = node.member().map_or(0, |member| member.replica().staged_bytes().len());
         let since = self.backlogged_since.get_or_insert_with(Instant::now);
-        since.elapsed() >= DISK_BACKLOG_TIMEOUT && staged_bytes < workspace_bytes / BACKLOG_WORKSPACE_PARTS
+        let has_timed_out = since.elapsed() >= DISK_BACKLOG_TIMEOUT;
+        let has_memory_for_more = staged_bytes < workspace_bytes / BACKLOG_WORKSPACE_PARTS;
+        has_timed_out && has_memory_for_more
     }
 
     /// Passes each member's progress to the throttle. Called once per tick, with the bytes of gossip since the last
@@ -99,7 +103,11 @@ impl Backpressure {
         let follows = |peer: &Peer| {
             peer.is_connected && peer.metadata.as_ref().is_some_and(|metadata| !metadata.is_behind && !metadata.is_full)
         };
+
+        // While this node itself is stopping, no member sets the pace: a limit would only delay its last writes.
         let sets_pace = |peer: &Peer| !is_stopping && (peer.is_ready() || (is_majority && follows(peer)));
+
+        // How many other members have to keep up: those that make a majority with this node, or else all of them.
         let needed = if is_majority { status.replica().members.len() / 2 } else { usize::MAX };
 
         let mut progress = Vec::new();

@@ -8,7 +8,7 @@ use rumormill_core::typed::{Key, Kind, Transaction, TypeError};
 /// The size limit of the key and of the field or member that an [`Edit`] names.
 pub(crate) const NAME_BYTES_MAX: usize = 16 << 10;
 
-/// A change within a key. A missing key is created.
+/// A change within a key. Every edit except `Remove` creates a missing key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Edit {
     /// `INCRBY`
@@ -84,6 +84,7 @@ impl Edit {
             Self::SetField { name, value } => keys.set_fields(key, [(&name[..], &value[..])])? as i128,
             Self::IncrementField { name, delta } => keys.increment_field(key, name, *delta)?.into(),
             Self::AddMember { name } => keys.add_members(key, [&name[..]])? as i128,
+            // `set_scores` would store NaN as 0.
             Self::SetScore { score, .. } if score.is_nan() => return Err(TypeError::NotANumber),
             Self::SetScore { name, score } => keys.set_scores(key, [(&name[..], *score)])? as i128,
             Self::IncrementScore { name, delta } => keys.increment_score(key, name, *delta)?.to_bits().into(),

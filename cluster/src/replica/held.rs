@@ -79,6 +79,7 @@ impl Replica {
 
         let deadline = Instant::now() + HOLD_TIMEOUT;
         for message in parse_frame(frame).into_iter().flatten() {
+            // The connection has already delivered the messages that follow no write.
             let Some(after) = message.after else { continue };
             self.held.bytes += message.body.len() + OVERHEAD_BYTES;
             let held = HeldMessage { topic: message.topic, after, body: message.body.into(), deadline };

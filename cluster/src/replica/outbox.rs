@@ -88,6 +88,8 @@ impl Outbox {
 fn is_needed(links: &Links, member: &Member<Heap>, peer: NodeIndex) -> bool {
     let peers = links.by_peer.keys().filter_map(|name| member.index_of(name));
     let ahead = peers.filter(|other| member.acknowledged_by(*other) > member.acknowledged_by(peer));
+
+    // With this node, half of the members, rounded down, make a majority.
     ahead.count() < member.members().count() / 2
 }
 

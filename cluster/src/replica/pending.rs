@@ -62,10 +62,12 @@ impl PendingCopies {
         let Some(last) = self.waiters.last().map(|waiter| position(&waiter.receipt)) else { return };
 
         // A later write cannot have more copies than an earlier one, which saves most of the counting.
+        // `unreached` is the fewest copies for which an earlier write is still waiting.
         let mut unreached = usize::MAX;
         for waiter in std::mem::take(&mut self.waiters) {
             let copies = if waiter.members < unreached { member.copies_of(&waiter.receipt) } else { 0 };
             if copies >= waiter.members {
+                // The caller may have stopped waiting.
                 let _ = waiter.reply.send(copies);
             } else {
                 unreached = unreached.min(waiter.members);

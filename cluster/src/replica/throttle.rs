@@ -70,10 +70,11 @@ impl Follower {
         self.limit = if !progress.is_responding || !self.has_kept_up {
             None
         } else if lags && gained > 0 {
-            // The rate falls by at most half per tick, so that one low measurement does little harm.
+            // Three quarters of the member's rate let its backlog drain. The rate falls by at most half per tick, so
+            // that one low measurement does little harm.
             Some((gained / RATE_TICKS as u64 * 3 / 4).max(written / 2).max(1))
         } else {
-            // A limit rises while the writers use at least half of it, and is lifted otherwise.
+            // A limit rises by a quarter while the writers use at least half of it, and is lifted otherwise.
             self.limit.filter(|limit| written >= limit / 2 && written > 0).map(|limit| limit + limit / 4 + 1)
         };
     }
@@ -106,7 +107,7 @@ impl Throttle {
     }
 
     /// Sets the limit for the next tick. `delivery` is how long an acknowledgement may take without overload, and
-    /// `needed` how many members have to keep up.
+    /// `needed` how many members have to keep up. A larger number than there are members means all of them.
     pub(super) fn tick(&mut self, latest: u64, delivery: Duration, members: Vec<(&Arc<str>, Progress)>, needed: usize) {
         if self.latest.back().is_some_and(|before| latest < *before) {
             // A new epoch restarts the sequence numbers, and a rollback reuses some.
