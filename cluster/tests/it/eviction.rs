@@ -26,6 +26,7 @@ async fn an_entry_that_another_member_reads_is_not_evicted() {
     let value = "v".repeat(VALUE_BYTES);
     pages.insert("read", &value).await.unwrap();
     pages.insert("unread", &value).await.unwrap();
+    // A named counter is never evicted, although nobody uses this one again.
     writer.counter("hits").add(1).await.unwrap();
     network.settled().await;
 
@@ -47,6 +48,7 @@ async fn writes_wait_in_order_for_the_disk_to_commit_evictions() {
     let value = "v".repeat(VALUE_BYTES);
 
     let write = |number: u32| [pages.insert(&number.to_string(), &value), pages.insert("last", &number.to_string())];
+    // A write is queued when it is created, so `collect` starts all of them before the first is awaited.
     for write in (0..400).flat_map(write).collect::<Vec<_>>() {
         // This test runs in real time, and the default timeout of 4 s would have to cover all 800 writes.
         write.within(MINUTE).await.unwrap();
