@@ -37,10 +37,12 @@ fn an_element_survives_an_author_that_adds_it_again_and_is_lost_during_the_catch
         let mut sim = pair(strategy, 2, 2 * BACKLOG as usize);
         execute(&mut sim, ADD);
         sim.fall_silent(60_000);
+
+        // The restart leaves that entry in an ended epoch. A later addition removes such entries, except the newest.
         sim.restart(WRITER, None);
         sim.fall_silent(60_000);
 
-        // The second addition supersedes the first, so the start of the backlog has neither.
+        // The addition after the backlog supersedes the one before it, so the start of the backlog has neither.
         sim.partition(&[WRITER]);
         execute(&mut sim, ADD);
         for key in 0..BACKLOG {
@@ -49,6 +51,7 @@ fn an_element_survives_an_author_that_adds_it_again_and_is_lost_during_the_catch
         execute(&mut sim, ADD);
         sim.run_for_ms(1_000);
 
+        // The writer loses its data as soon as the start of the backlog has arrived.
         sim.heal();
         while sim.node(PEER).store().map.get(Value::Int(0)).is_none() {
             sim.step(u64::MAX).expect("the writer has a backlog");

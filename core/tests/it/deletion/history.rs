@@ -2,6 +2,10 @@
 //!
 //! A change is *kept* if it cannot have been lost with a node: a process that is still running has shown it, or its
 //! author has it on a disk. In the end, every node must show the newest kept change or a newer one.
+//!
+//! The documented limits use three terms of the core. A *dot* names a change by its author, epoch and sequence number.
+//! A node *marks* a dot by recording it in its version vector. A *hole* is a dot whose entry a node has dropped or
+//! skipped without knowing that it is dead; the node asks the other members about it.
 
 /// The most nodes of a run.
 pub(super) const SEATS_MAX: usize = 6;
@@ -114,11 +118,13 @@ impl Item {
         let version = match (before.stamp_us, stamp_us) {
             _ if before.stamp_us == stamp_us => return Reading::Unchanged,
             (_, Some(stamp_us)) => Some(Version { stamp_us, kind: Kind::Write }),
+            // A missing value has no timestamp. Assume the oldest deletion that explains its absence, because a later
+            // one would count as kept although it may never have arrived.
             (deleted_us, None) => self.deletions().filter(|deletion| Some(deletion.stamp_us) >= deleted_us).min(),
         };
         self.shown[seat] = Shown { stamp_us, newest: before.newest.max(version) };
 
-        // A missing value may stand for any later deletion too.
+        // A missing value may stand for any later deletion too, so it goes backwards only if none explains it.
         let is_backwards = version.is_none() || (stamp_us.is_some() && version < before.newest);
         self.has_gone_backwards |= is_backwards;
         if is_backwards { Reading::Backwards } else { Reading::Newer }

@@ -1,8 +1,8 @@
 //! A search for deletions that do not hold, and for kept data that is lost.
 //!
-//! Each run draws a cluster, a workload and two faults (`plan.rs`), and plays them (`world.rs`). After every step, the
-//! node that has acted is compared with what it has shown before (`history.rs`). Only what clients can read decides
-//! whether a result is wrong. The nodes' inner state serves only to recognize a documented limit.
+//! Each run draws a cluster, a workload and one or two kinds of fault (`plan.rs`), and plays them (`world.rs`). After
+//! every step, the node that has acted is compared with what it has shown before (`history.rs`). Only what clients can
+//! read decides whether a result is wrong. The nodes' inner state serves only to recognize a documented limit.
 //!
 //! The soak runs many more cases. To repeat one: `RUMORMILL_FIRST_SEED=N RUMORMILL_SEEDS=1`. `cases.rs` arranges
 //! single faults directly.

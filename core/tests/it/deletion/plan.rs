@@ -1,4 +1,4 @@
-//! What one run of the search consists of: a cluster, a workload and two faults.
+//! What one run of the search consists of: a cluster, a workload and one or two kinds of fault.
 
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Config, Options, Strategy};
@@ -49,6 +49,7 @@ pub(super) struct Plan {
     /// A small limit splits a backlog into several messages, of which only some may arrive.
     message_bytes: Option<usize>,
 
+    /// Both can be the same, and the run then has only that kind.
     faults: [Fault; 2],
     delay: Delay,
     loss: f64,
@@ -71,6 +72,7 @@ impl Plan {
         use Fault::{ClockSkew, Join, Leave, Loss, Partitions, Removal, Reordering, Restarts};
 
         // Any two faults can meet. Most often, one disturbs the messages while the other destroys a node's state.
+        // Chances are per mille, and a choice that is listed twice is twice as likely.
         let any = [Loss, Reordering, Partitions, Restarts, Removal, Leave, Join, ClockSkew];
         let faults = if rng.chance(700) {
             [pick(rng, &[Loss, Reordering, Partitions]), pick(rng, &[Restarts, Restarts, Removal])]

@@ -229,6 +229,8 @@ impl World {
             let status = self.seats[seat].status;
             if matches!(status, Status::Down { until } if until <= self.operation) {
                 self.start(seat);
+
+                // A second crash 3 to 10 operations later can meet the node while it is catching up.
                 self.seats[seat].crashes_again_at =
                     self.rng.chance(600).then(|| self.operation + 3 + self.rng.below(8));
             } else if self.seats[seat].crashes_again_at == Some(self.operation) {
@@ -430,6 +432,7 @@ impl World {
     fn run_for_ms(&mut self, ms: u64) {
         let until_us = self.cluster.now_us() + ms * 1_000;
         while let Some(seat) = self.cluster.step(until_us) {
+            // If the node has gone backwards in an item, the latest author of that item may crash.
             let relapsed_item = self.observe(seat);
             let author = relapsed_item.map(|number| self.items[number].latest_author());
             if let Some(author) = author.filter(|author| *author != seat && !self.has_healed) {
@@ -445,10 +448,13 @@ impl World {
             return;
         }
 
-        // The node has handed its data over, so what it has shown stays kept, unless its receivers can crash too.
+        // The node has handed its data over, so what it has shown stays kept, unless its receivers can crash too. In
+        // that case the history records the exit as a crash with data loss.
         if self.plan.has(Fault::Restarts) || self.plan.has(Fault::Removal) {
             self.crash(seat, Status::Dead);
         }
+
+        // This only stops the process, if it is still running, and leaves the history as it is.
         self.cluster.crash(seat);
         self.seats[seat].status = Status::Left;
     }

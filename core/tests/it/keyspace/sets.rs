@@ -35,16 +35,23 @@ fn writes_outdated_row(sim: &Sim) -> bool {
 
 #[test]
 fn a_node_that_waits_for_a_higher_incarnation_keeps_its_additions() {
+    const KNOWN_TO_NODE_0: u64 = 100;
+    const KNOWN_TO_NODE_1: u64 = 200;
+    const BELOW_BOTH: u64 = 50;
+
     let mut diskless = options(Strategy::Rumor, 1_000);
     diskless.config.durable = false;
     let mut sim = Sim::start(Setup { nodes: vec![diskless; 3], ..Setup::default() });
     sim.wait_for_switch();
 
-    // Each peer knows another incarnation. The writer moves above the first immediately, and then has to pause.
-    restart_beside(&mut sim, 0, 100);
-    restart_beside(&mut sim, 1, 200);
-    restart_beside(&mut sim, 0, 50);
-    sim.run_until_true(60_000, "the first move", |sim| sim.member(WRITER).incarnation() > 100);
+    // Each peer knows another earlier incarnation, and the writer restarts below both.
+    restart_beside(&mut sim, 0, KNOWN_TO_NODE_0);
+    restart_beside(&mut sim, 1, KNOWN_TO_NODE_1);
+    restart_beside(&mut sim, 0, BELOW_BOTH);
+    sim.run_until_true(60_000, "the first move", |sim| sim.member(WRITER).incarnation() > KNOWN_TO_NODE_0);
+
+    // The first move is immediate, but the second follows only after a backoff of a second. Meanwhile the writer
+    // receives the row of its incarnation that node 1 knows, and still writes its own, lower one.
     sim.heal();
     insert(&mut sim, 1, "healed");
     sim.run_until_true(1_000, "the later row arrives", |sim| writes_outdated_row(sim));

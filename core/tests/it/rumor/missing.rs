@@ -7,13 +7,13 @@ use rumormill_core::{Change, Config, Value};
 use crate::devices::layouts::{self, Hearing, MINUTE_MS, Radio, line, link};
 use crate::support::{CALM, Sim, for_seeds, messages_during, seeds};
 
-/// Asserts that the mean of a figure over five clusters is within a limit.
+/// Asserts that the mean of a figure over five clusters is within a limit. `unit` names what both count.
 #[track_caller]
-fn assert_mean_at_most(limit: u64, figure: impl Fn(u64) -> u64) {
+fn assert_mean_at_most(limit: u64, unit: &str, figure: impl Fn(u64) -> u64) {
     let figures = Vec::from_iter(seeds(5).map(figure));
     println!("figures: {figures:?}");
     let mean = figures.iter().sum::<u64>() / figures.len() as u64;
-    assert!(mean <= limit, "the mean of {figures:?} should be at most {limit}");
+    assert!(mean <= limit, "the mean of {figures:?} should be at most {limit} {unit}");
 }
 
 /// A converged cluster in which every node reaches all others, 100 ms away.
@@ -58,7 +58,7 @@ fn get_used_to_absence(radio: &mut Radio, at: usize) {
 
 #[test]
 fn a_writer_searches_again_after_a_long_partition() {
-    assert_mean_at_most(2_000, |seed| {
+    assert_mean_at_most(2_000, "ms to converge", |seed| {
         let mut sim = mesh(2, seed);
         sim.partition(&[0]);
         broadcast(&mut sim, 0);
@@ -87,7 +87,7 @@ fn a_heal_is_found_within_a_third_of_the_time_since_the_last_write() {
 
 #[test]
 fn a_node_that_has_just_lost_a_link_probes_soon_even_if_the_writer_is_gone() {
-    assert_mean_at_most(7_000, |seed| {
+    assert_mean_at_most(7_000, "ms to converge", |seed| {
         let mut sim = mesh(3, seed);
         sim.run_for_ms(MINUTE_MS);
         sim.partition(&[2]);
@@ -104,7 +104,7 @@ fn a_node_that_has_just_lost_a_link_probes_soon_even_if_the_writer_is_gone() {
 #[test]
 fn one_restored_link_makes_the_nodes_find_the_others() {
     const NODES: usize = 12;
-    assert_mean_at_most(5, |seed| {
+    assert_mean_at_most(5, "links out of range", |seed| {
         let mut sim = mesh(NODES, seed);
         let load = |sim: &mut Sim, seconds| {
             for _ in 0..seconds {
@@ -119,7 +119,7 @@ fn one_restored_link_makes_the_nodes_find_the_others() {
         sim.heal();
         load(&mut sim, 15);
 
-        // The figure is the number of links that still count as out of range.
+        // A link counts as out of range after eight unanswered messages.
         let links = sim.nodes().flat_map(|node| (0..NODES as u32).map(move |peer| (node, NodeIndex(peer))));
         links.filter(|(node, peer)| node.standing(*peer, Instant::ZERO).unanswered >= 8).count() as u64
     });
@@ -127,7 +127,7 @@ fn one_restored_link_makes_the_nodes_find_the_others() {
 
 #[test]
 fn many_neighbours_share_the_search_for_a_dead_member() {
-    assert_mean_at_most(400, |seed| {
+    assert_mean_at_most(400, "messages to the dead member", |seed| {
         let mut sim = mesh(12, seed);
         sim.crash(11);
         for second in 0..120 {
@@ -143,7 +143,7 @@ fn many_neighbours_share_the_search_for_a_dead_member() {
 
 #[test]
 fn a_former_neighbour_is_found_first() {
-    assert_mean_at_most(120, |seed| {
+    assert_mean_at_most(120, "seconds to converge", |seed| {
         let mut radio = lossless_line(16, Hearing::Addressed, seed);
 
         // Half of the members are missing, so that the returning one is not the only one that does not agree.
@@ -159,7 +159,7 @@ fn a_former_neighbour_is_found_first() {
 
 #[test]
 fn a_member_that_returns_elsewhere_is_found_because_it_does_not_agree() {
-    assert_mean_at_most(120, |seed| {
+    assert_mean_at_most(120, "seconds to converge", |seed| {
         let mut radio = lossless_line(16, Hearing::Addressed, seed);
         get_used_to_absence(&mut radio, 15);
 
@@ -170,7 +170,7 @@ fn a_member_that_returns_elsewhere_is_found_because_it_does_not_agree() {
 
 #[test]
 fn a_writer_that_has_moved_tries_all_members() {
-    assert_mean_at_most(60, |seed| {
+    assert_mean_at_most(60, "seconds to converge", |seed| {
         let mut radio = lossless_line(24, Hearing::Addressed, seed);
 
         radio.partition(&[23]);
@@ -184,7 +184,7 @@ fn a_writer_that_has_moved_tries_all_members() {
 
 #[test]
 fn a_member_that_was_overheard_is_probed_like_a_former_neighbour() {
-    assert_mean_at_most(120, |seed| {
+    assert_mean_at_most(120, "seconds per probe", |seed| {
         let mut radio = lossless_line(16, Hearing::Overhearing, seed);
         let listener = seed as usize % 6;
 
@@ -205,14 +205,14 @@ fn a_member_that_was_overheard_is_probed_like_a_former_neighbour() {
         while unanswered(&radio) < before + 5 {
             radio.run_for_ms(10_000);
         }
-        // Seconds per probe.
+
         (radio.now_us() - start_us) / 5_000_000
     });
 }
 
 #[test]
 fn a_resting_node_polls_the_neighbour_whose_announcement_was_lost() {
-    assert_mean_at_most(300, |seed| {
+    assert_mean_at_most(300, "seconds to fall silent", |seed| {
         let mut radio = lossless_line(8, Hearing::Addressed, seed);
         get_used_to_absence(&mut radio, 7);
 
@@ -231,7 +231,7 @@ fn a_resting_node_polls_the_neighbour_whose_announcement_was_lost() {
 #[test]
 fn a_peer_that_agrees_and_was_never_tried_can_be_the_only_link() {
     const NODES: usize = 24;
-    assert_mean_at_most(3_600, |seed| {
+    assert_mean_at_most(3_600, "seconds to fall silent", |seed| {
         let mut sim = Sim::new(NODES, seed, CALM, Config::default());
         sim.keep_log();
         sim.run_for_ms(20_000);
@@ -277,7 +277,7 @@ fn a_peer_that_agrees_and_was_out_of_range_can_become_the_only_link() {
 fn a_node_that_cannot_reach_a_returning_member_soon_learns_of_it_from_the_others() {
     const UNLUCKY: usize = 10;
     const RETURNING: usize = 11;
-    assert_mean_at_most(2_000, |seed| {
+    assert_mean_at_most(2_000, "ms to fall silent", |seed| {
         let mut sim = mesh(12, seed);
         sim.partition(&[RETURNING]);
         for ms in [15_000, 4_500] {
@@ -306,7 +306,7 @@ fn a_node_that_cannot_reach_a_returning_member_soon_learns_of_it_from_the_others
 fn changes_are_cheap_once_the_nodes_expect_a_member_to_be_missing() {
     // The minutes between changes, and the limit for the messages of each.
     for (minutes, limit) in [(1, 170), (5, 370)] {
-        assert_mean_at_most(limit, |seed| {
+        assert_mean_at_most(limit, "messages per change", |seed| {
             let mut radio = lossless_line(12, Hearing::Addressed, seed);
             get_used_to_absence(&mut radio, 11);
             radio.crash(11);
@@ -323,7 +323,7 @@ fn changes_are_cheap_once_the_nodes_expect_a_member_to_be_missing() {
 
 #[test]
 fn idle_nodes_in_range_of_each_other_send_little_more_than_their_probes() {
-    assert_mean_at_most(950, |seed| {
+    assert_mean_at_most(950, "messages per hour", |seed| {
         let mut sim = mesh(8, seed);
         sim.crash(7);
         for at in 0..7 {
@@ -339,7 +339,7 @@ fn idle_nodes_in_range_of_each_other_send_little_more_than_their_probes() {
 fn polls_for_a_member_that_has_just_died_are_paced() {
     // The nodes, the number of changes, the seconds after each, and the limit for the messages of the last one.
     for (nodes, changes, seconds, limit) in [(3, 1, 60, 72), (16, 5, 8, 335)] {
-        assert_mean_at_most(limit, |seed| {
+        assert_mean_at_most(limit, "messages", |seed| {
             let mut sim = mesh(nodes, seed);
             sim.crash(nodes - 1);
 
@@ -357,7 +357,7 @@ fn polls_for_a_member_that_has_just_died_are_paced() {
 
 #[test]
 fn a_lost_push_does_not_wait_for_a_timer_that_has_backed_off() {
-    assert_mean_at_most(2_500, |seed| {
+    assert_mean_at_most(2_500, "ms to converge", |seed| {
         let mut sim = mesh(3, seed);
         sim.crash(2);
         broadcast(&mut sim, 0);
@@ -385,13 +385,15 @@ fn load_large_cluster(sim: &mut Sim, seconds: usize) {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_large_cluster_under_load_exchanges_fewer_digests() {
-    assert_mean_at_most(8_000, |seed| messages_during(&mut mesh(130, seed), |sim| load_large_cluster(sim, 6)));
+    assert_mean_at_most(8_000, "messages", |seed| {
+        messages_during(&mut mesh(130, seed), |sim| load_large_cluster(sim, 6))
+    });
 }
 
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_node_of_a_large_cluster_that_is_behind_skips_no_exchange() {
-    assert_mean_at_most(200, |seed| {
+    assert_mean_at_most(200, "missing values", |seed| {
         let mut sim = mesh(130, seed);
         sim.partition(&Vec::from_iter(0..20));
         load_large_cluster(&mut sim, 5);

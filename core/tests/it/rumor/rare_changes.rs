@@ -1,4 +1,4 @@
-//! The default strategy on 25 nodes, 100 ms apart, when changes are too rare to share messages.
+//! The default strategy when changes are too rare to share messages. Nodes are 100 ms apart, and most tests have 25.
 
 use rumormill_core::gossip::Rule;
 use rumormill_core::{Change, Config, Value};

@@ -80,8 +80,10 @@ fn a_large_transaction_stays_whole_when_its_writer_restarts() {
 #[test]
 fn a_large_transaction_arrives_with_the_write_that_has_superseded_a_member() {
     let mut sim = after_swap(Strategy::Relay, MEMBERS, 0);
+    // Adding member 7 again supersedes its entry in the transaction, which is then incomplete without this write.
     sim.send(0, "sadd s 7");
     sim.run_for_ms(100);
+
     sim.heal();
     await_whole(&mut sim, 1, MEMBERS);
 }
@@ -91,6 +93,8 @@ fn ordinary_writes_do_not_displace_the_record_of_a_large_transaction() {
     for command in ["set page", "sadd pages a"] {
         let mut sim = after_swap(Strategy::Relay, MEMBERS, 0);
 
+        // A node records the ranges of 32 large transactions, so that it can keep them whole after a restart. These are
+        // more writes than that, and each exceeds the 16 KiB from which a transaction counts as large.
         for number in 0..40 {
             sim.send(0, &format!("{command} {number}{}", "x".repeat(20_000)));
             sim.send(0, "set other 1");
@@ -103,7 +107,8 @@ fn ordinary_writes_do_not_displace_the_record_of_a_large_transaction() {
     }
 }
 
-/// Makes node 0 a primary that has only its first transaction confirmed.
+/// Makes node 0 a primary whose confirmed changes end where the partition of [`after_swap`] began. The set of one
+/// member is confirmed, and its replacement is not.
 fn leave_unconfirmed(sim: &mut Sim) {
     let node = sim.member(0).me();
     let epoch = sim.member(0).incarnation();
@@ -124,6 +129,7 @@ fn unconfirmed_changes_arrive_together_also_when_they_are_forwarded() {
         for page in 0..3 {
             sim.send(0, &format!("set {page} {}", "x".repeat(100_000)));
         }
+        // This supersedes a member of the replacement. The set is whole only with this write, which follows the pages.
         sim.send(0, "sadd s 7");
         sim.run_for_ms(100);
 
@@ -142,8 +148,11 @@ fn unconfirmed_changes_are_not_accepted_after_a_lost_message() {
     for strategy in Strategy::ALL {
         let mut sim = after_swap(strategy, 1, 0);
         leave_unconfirmed(&mut sim);
+
+        // Node 0 is still partitioned, so the message with its first replacement is lost.
         sim.run_for_ms(20);
 
+        // The second replacement follows that gap, and node 1 must not show a part of it.
         sim.heal();
         sim.send(0, &replace_set(100, ""));
         await_whole(&mut sim, 1, 100);
@@ -152,12 +161,13 @@ fn unconfirmed_changes_are_not_accepted_after_a_lost_message() {
 
 #[test]
 fn a_transaction_waits_whole_until_the_driver_has_memory_for_it() {
+    // The transaction has 500,000 bytes, which is between the two limits.
     let mut sim = after_swap(Strategy::Relay, 50, 10_000);
     sim.with_member(0, |member, _| member.limit_entries(100_000));
 
     sim.heal();
     sim.run_for_ms(2_000);
-    assert!(sim.take_longest() < 10_000);
+    assert!(sim.take_longest() < 10_000, "no message should carry even one member");
 
     sim.with_member(0, |member, _| member.limit_entries(600_000));
     await_whole(&mut sim, 1, 50);
