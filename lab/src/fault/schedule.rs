@@ -465,6 +465,7 @@ mod tests {
             ("1 ring n1 n2", "line 1: a ring needs every node once, in the order of the ring"),
             ("1 partition majorities-ring n1", "line 1: majorities-ring isolates no side, so it takes no node"),
         ];
+
         for (text, why) in wrong {
             assert_eq!(parse_schedule(text, 5), Err(why.to_owned()), "{text}");
         }
@@ -486,6 +487,7 @@ mod tests {
             ("1 leave n1\n2 replace n1", "line 2: n1 was already asked to leave"),
             ("1 leave n5\n2 join n5", "line 1: n5 does not exist; the nodes are n0 to n4"),
         ];
+
         for (text, why) in invalid {
             assert_eq!(parse_schedule(text, 5), Err(why.to_owned()), "{text}");
         }

@@ -33,10 +33,12 @@ fn recording_round_trips() {
         ..Program::default()
     };
     let recording = Recording { options: "--node-count 3 --seed 1".to_owned(), program, events };
+
     let text = recording.text();
     for (_, written) in requests_of_each_kind() {
         assert!(text.contains(&format!(" n1 {written}\n")), "{written}: {text}");
     }
+
     assert_eq!(Recording::parse(&text), Ok(recording));
 }
 
@@ -65,6 +67,7 @@ fn errors_name_the_line_and_the_allowed_values() {
         ("rumormill-lab events, version 1\n1 explode", "line 2: unknown event 'explode'"),
         ("rumormill-lab events, version 1\nprogram {\"x\":1}", "line 2: program: unknown field `x`"),
     ];
+
     for (text, why) in rows {
         let error = Recording::parse(text).unwrap_err();
         assert!(error.starts_with(why), "{text:?}: {error}");
@@ -88,6 +91,7 @@ fn events_that_conflict_with_the_settings_are_rejected() {
             "'0.000000 c0 n0 delete k18446744073709551615': keys must be below 10000",
         ),
     ];
+
     for (settings, lines, why) in rows {
         let recording = Recording::parse(&format!("rumormill-lab events, version 1\n{lines}")).unwrap();
         let error = check(&recording.events, settings).unwrap_err();
@@ -101,6 +105,7 @@ fn events_that_conflict_with_the_settings_are_rejected() {
 #[ignore = "slow; the gate runs it"]
 fn replay_reproduces_every_reply() {
     use FaultKind::{DiskFail, DiskFull, DiskSlow, DiskStall, Duplicate, Kill, KillDisk, Loss, Partition, Pause};
+
     // Four seeds cover each value of each setting below, and twelve their combinations.
     let seeds = if rumormill_sim::seeds::is_full() { 12 } else { 4 };
     for workload in Workload::value_variants() {
@@ -130,18 +135,23 @@ fn replay_reproduces_every_reply() {
                 },
                 ..Settings::default()
             };
+
             let config = rumormill_core::Config { workload: Some(workload.of_node()), ..Default::default() };
             let program = crate::sim::Program { config, ..Default::default() };
             let first = crate::sim::run(settings, &program).unwrap();
+
             let recorded = Recording { events: events(&first.history, &first.trace), ..Recording::default() };
             let read = Recording::parse(&recorded.text()).unwrap().events;
             assert_eq!(check(&read, &first.settings), Ok(()), "{workload:?}, seed {seed}");
+
             let mut settings = first.settings.clone();
             settings.faults = FaultPlan { schedule: faults(&read), ..FaultPlan::default() };
             let second = crate::sim::repeat(settings, requests(&read), &program).unwrap();
+
             // The inspection is excluded, because it also reads keys that no transaction named.
             let ops = |history: &History| history.counted().map(|op| format!("{op:?}")).collect::<Vec<_>>();
-            let (one, other) = (ops(&first.history), ops(&second.history));
+            let one = ops(&first.history);
+            let other = ops(&second.history);
             let differs = one.iter().zip(&other).position(|(one, other)| one != other);
             let at = differs.map(|at| (&one[at], &other[at]));
             assert!(one.len() > 100 && at.is_none() && one.len() == other.len(), "{workload:?}, seed {seed}: {at:#?}");

@@ -119,6 +119,7 @@ mod tests {
     fn invariants_cover_every_data_type() {
         let now = Now::monotonic_ms(0);
         let member = || Member::<Heap>::join(Config::default(), "n0", ["n0"], now).unwrap_or_else(|e| panic!("{e}"));
+
         // Destructured exhaustively, so that a new data type does not compile until a change for it is added below.
         let Store { set: _, counter: _, map: _, members: _, own: () } = member().store();
         let write = Change::Write { key: Value::Int(1), value: Value::Int(2) };
@@ -130,8 +131,10 @@ mod tests {
                 };
                 inside(1).into_iter().map(observe).collect()
             };
+
             let mut member = member();
             let before = seen(&member);
+
             assert!(member.update(now, change).is_ok());
             assert_ne!(seen(&member), before, "{change:?}");
         }

@@ -34,7 +34,9 @@ fn defects() -> Vec<(String, String, String)> {
 fn found(defect: &str, workload: &str) -> (Option<i32>, Vec<(String, String)>) {
     let folder = results(&format!("wrong-{defect}"));
     let _ = std::fs::remove_dir_all(&folder);
-    let (bin, folder_name) = (example("wrong_node"), folder.display().to_string());
+    let bin = example("wrong_node");
+    let folder_name = folder.display().to_string();
+
     let (seconds, rate, concurrency, keys) = match defect {
         // The late reply arrives after six seconds.
         "late-reply" => ("8", "60", "1n", "10"),
@@ -43,6 +45,7 @@ fn found(defect: &str, workload: &str) -> (Option<i32>, Vec<(String, String)>) {
         _ if workload == "txn-rw-register" => ("4", "120", "1n", "10"),
         _ => ("4", "60", "1n", "10"),
     };
+
     let keys = ["--keys", keys];
     let run = [
         ["test", "--seed", "0", "--workload", workload, "--bin", bin.to_str().unwrap()].as_slice(),
@@ -61,12 +64,14 @@ fn found(defect: &str, workload: &str) -> (Option<i32>, Vec<(String, String)>) {
         &["--concurrency", concurrency, "--results", &folder_name, "--", "--defect", defect],
     ]
     .concat();
+
     let run = lab(&run);
     let results = std::fs::read(folder.join("latest/results.json"));
     let results: serde_json::Value = serde_json::from_slice(&results.unwrap_or_else(|error| {
         panic!("{defect}: {error}: {}", String::from_utf8_lossy(&run.stderr));
     }))
     .unwrap();
+
     let findings = results["judgement"]["findings"].as_array().unwrap().iter();
     let bad = findings.filter(|finding| finding["validity"] != "valid");
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
@@ -79,8 +84,10 @@ fn found(defect: &str, workload: &str) -> (Option<i32>, Vec<(String, String)>) {
 fn each_defect_is_detected_by_its_checker() {
     let defects = defects();
     assert!(defects.len() >= 9, "{defects:?}");
+
     let next = Mutex::new(defects.iter());
     let missed = Mutex::new(Vec::new());
+
     std::thread::scope(|scope| {
         for _ in 0..PARALLEL_RUNS {
             scope.spawn(|| {
@@ -91,6 +98,7 @@ fn each_defect_is_detected_by_its_checker() {
                         assert_eq!((status, found), (Some(0), Vec::new()), "early gossip should be valid");
                         continue;
                     }
+
                     let finding = found.iter().find(|(name, _)| name == checker);
                     match finding {
                         Some((_, message)) => println!("{defect}\t{checker}\t{message}"),
@@ -103,6 +111,7 @@ fn each_defect_is_detected_by_its_checker() {
             });
         }
     });
+
     let missed = missed.into_inner().unwrap();
     assert!(missed.is_empty(), "{}", missed.join("\n"));
 }

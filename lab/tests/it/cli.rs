@@ -28,6 +28,7 @@ fn file(name: &str, text: &str) -> String {
 fn invalid_option_explains_what_is_allowed() {
     let schedule = file("bad.schedule", "1 partition one n2\n2 explode n1\n");
     let plain = file("not-executable", "x");
+
     let rows: [(&[&str], &[&str]); 38] = [
         (&["challenge", "1", "node.py"], &["--bin node.py"]),
         (&["test", "--bin", "python3", "node.py"], &["node.py", "after \"--\""]),
@@ -68,6 +69,7 @@ fn invalid_option_explains_what_is_allowed() {
         (&["sim", "--defect", "stores-twice"], &["--defect has no effect without --workload kafka"]),
         (&["sim", "--", "--fanout", "0"], &["--fanout", "1..=255"]),
     ];
+
     for (args, expected) in rows {
         let (status, out, err) = lab(args);
         assert_eq!(status, Some(2), "{args:?}: {out}{err}");
@@ -145,6 +147,7 @@ fn ctrl_c_stops_the_clients_and_reports() {
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
+
     let has_acknowledged = || {
         let run = std::fs::read_dir(&results).ok()?.next()?.ok()?;
         std::fs::read_to_string(run.path().join("messages.log")).ok()?.find("broadcast_ok")
@@ -153,8 +156,10 @@ fn ctrl_c_stops_the_clients_and_reports() {
         assert!(lab.try_wait().unwrap().is_none(), "the lab should not exit before the run starts");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
+
     kill_process(Pid::from_child(&lab), Signal::INT).unwrap();
     let done = lab.wait_with_output().unwrap();
+
     let out = String::from_utf8(done.stdout).unwrap();
     assert_eq!(done.status.code(), Some(0), "{out}");
     assert!(out.starts_with("VALID") && out.contains("Interrupted"), "{out}");

@@ -29,7 +29,9 @@ fn findings(schedule: &str, keys: usize, feature_level: u8, strategy: Strategy) 
     };
     let config = Config { workload: Some(settings.workload.of_node()), strategy, ..Config::default() };
     let limits = Some(Limits { keys, ..sim::limits_for(&settings) });
+
     let done = sim::run(settings, &Program { config, limits, feature_level, ..Program::default() }).unwrap();
+
     let findings = judge::judge(&done.settings, &done.history, &done.trace).findings;
     let failed = findings.iter().filter(|finding| finding.validity != Validity::Valid);
     failed.map(|finding| [finding.checker, ": ", &finding.message, "\n"].concat()).collect()

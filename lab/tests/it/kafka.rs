@@ -80,6 +80,7 @@ fn real_processes_get_the_same_verdicts() {
             .args(["--", "--defect", value.get_name()])
             .output()
             .unwrap();
+
         let output = String::from_utf8(lab.stdout).unwrap();
         let flat = output.split_whitespace().collect::<Vec<_>>().join(" ");
         match anomaly(*defect) {
@@ -89,5 +90,10 @@ fn real_processes_get_the_same_verdicts() {
             }
         }
     };
-    std::thread::scope(|scope| Defect::value_variants().iter().for_each(|defect| drop(scope.spawn(|| run(defect)))));
+
+    std::thread::scope(|scope| {
+        for defect in Defect::value_variants() {
+            scope.spawn(|| run(defect));
+        }
+    });
 }

@@ -103,6 +103,7 @@ fn sibling_modules_have_no_import_cycle() {
     for root in ["src", "../fuzz/src"] {
         let mut imports = sibling_imports(root);
         assert!(!imports.is_empty(), "no imports were found in {root}");
+
         // Only cycles remain after repeatedly removing the modules that import nothing or that nothing imports.
         loop {
             let before = imports.clone();
@@ -114,8 +115,10 @@ fn sibling_modules_have_no_import_cycle() {
                 break;
             }
         }
+
         cycles.extend(imports.iter().map(|(from, to)| format!("{root}: {from} imports {to:?}")));
     }
+
     assert!(cycles.is_empty(), "import cycles:\n{}", cycles.join("\n"));
 }
 
@@ -136,9 +139,11 @@ fn sibling_imports(root: &str) -> BTreeMap<String, BTreeSet<String>> {
 fn imported_by(path: &Path, module: &[String]) -> Vec<Vec<String>> {
     let code = code_of(path);
     let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+
     let mut paths = Vec::new();
     for (start, _) in starts.filter(|(start, _)| !code[..*start].ends_with("::")) {
-        let (mut absolute, mut rest) = (module.to_vec(), &code[start..]);
+        let mut absolute = module.to_vec();
+        let mut rest = &code[start..];
         loop {
             let word = first_word(rest);
             match &*word {
@@ -150,6 +155,8 @@ fn imported_by(path: &Path, module: &[String]) -> Vec<Vec<String>> {
             let Some(next) = rest[word.len()..].strip_prefix("::") else { break };
             rest = next;
         }
+
+        // A group in braces imports one path for each of its items.
         match rest.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
             Some((group, _)) => {
                 paths.extend(group.split(',').map(|item| [&absolute[..], &[first_word(item)]].concat()));
@@ -165,6 +172,7 @@ fn sources(root: &str) -> Vec<(PathBuf, Vec<String>)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(root);
     let mut folders = vec![root.clone()];
     let mut found = Vec::new();
+
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).expect("the sources are readable") {
             let path = entry.expect("the sources are readable").path();

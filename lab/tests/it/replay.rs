@@ -75,14 +75,18 @@ fn printed_commands_reproduce_seeds_and_schedules() {
     std::fs::create_dir_all(&folder).unwrap();
     let schedule = format!("{folder}/faults.schedule");
     std::fs::write(&schedule, "0.5 partition one n2\n1 heal\n2 kill n1\n3 restart n1\n").unwrap();
+
     for faults in [["--schedule", &schedule], ["--nemesis", "partition,loss"]] {
         // Only 30 values fit, so the next one is rejected and lost.
         let run = ["sim", "--rate", "40", "--latency", "50", "--time-limit", "4", "--results", &folder, "--shrink"];
         let (status, out) = lab(&[&run[..], &faults, &["--", "--max-values", "30"]].concat());
         assert_eq!(status, Some(1), "{out}");
+
         let commands = commands(&out);
         let [whole, smallest] = &commands[..] else { panic!("{out}") };
+        // The smallest failing run has one request more than fits.
         assert!(events(whole).len() > 100 && events(smallest).len() == 31, "{out}");
+
         for command in [whole, smallest] {
             let (status, again) = lab(&[command.as_slice(), &["--results", &folder]].concat());
             assert_eq!((status, verdict(&again)), (Some(1), verdict(&out)), "{command:?}");
@@ -96,6 +100,7 @@ fn failure_of_real_processes_is_replayed_and_shrunk() {
     let folder = results("processes");
     let bin = Path::new(env!("CARGO_BIN_EXE_rumormill-lab")).parent().unwrap().join("examples/wrong_node");
     let bin = bin.display().to_string();
+
     let run = [
         ["test", "--bin", &bin, "--rate", "40", "--latency", "20", "--time-limit", "5", "--recovery", "3"].as_slice(),
         &["--seed", "0", "--nemesis", "partition", "--results", &folder, "--", "--defect", "unknown-destination"],
@@ -103,6 +108,7 @@ fn failure_of_real_processes_is_replayed_and_shrunk() {
     .concat();
     let (status, out) = lab(&run);
     assert_eq!(status, Some(1), "{out}");
+
     let first = &commands(&out)[0];
     let (status, again) = lab(&[first.as_slice(), &["--results", &folder, "--shrink=300"]].concat());
     assert_eq!(status, Some(1), "{again}");
@@ -111,6 +117,7 @@ fn failure_of_real_processes_is_replayed_and_shrunk() {
     assert!(events(first).len() > 90, "{out}");
     // One in five requests makes a node send to a nonexistent node, so five requests to one node suffice.
     assert!((1..=10).contains(&events(smallest).len()), "{again}");
+
     let (status, last) = lab(&[smallest.as_slice(), &["--results", &folder]].concat());
     assert_eq!((status, verdict(&last)), (Some(1), verdict(&out)), "{last}");
 }
@@ -120,6 +127,7 @@ fn started(requests: Vec<Request>) -> Bench {
     let settings = Settings { nodes: 1, concurrency: 1, latency_us: 0, time_limit_us: SECOND, ..Settings::default() };
     let mut bench = Bench::repeating(settings, requests);
     bench.handle_timeout(0);
+
     // Answers `init` and `topology`.
     while let Some(action) = bench.poll_action() {
         let Action::Deliver(node, line) = action else { continue };
@@ -130,6 +138,7 @@ fn started(requests: Vec<Request>) -> Bench {
         bench.handle_line(0, node, reply.to_string().as_bytes());
         bench.handle_timeout(0);
     }
+
     assert_eq!(bench.began_us(), Some(0));
     bench
 }

@@ -16,10 +16,13 @@ fn push_only(nodes: usize, fanout: u8, seed: u64) -> Case {
 
 #[test]
 fn push_coverage_matches_the_theory() {
-    let (nodes, clusters) = (600, 5);
+    let nodes = 600;
+    let clusters = 5;
+
     for fanout in [2, 3, 5] {
         let runs: Vec<Spreading> =
             (0..clusters).map(|seed| spread(push_only(nodes, fanout, seed), &program()).unwrap()).collect();
+
         let mean = runs.iter().filter_map(Spreading::share).sum::<f64>() / clusters as f64;
         let theory = theory::final_share(f64::from(fanout));
         let tolerance = theory::tolerance(f64::from(fanout), nodes, clusters as usize);
@@ -48,7 +51,9 @@ fn anti_entropy_reaches_every_node_and_goes_quiet() {
     for fanout in [1, 2] {
         let run = spread(case(200, fanout, 3), &program()).unwrap();
         assert!(run.share().is_some_and(|share| share < 1.0) && run.all_us().is_some(), "seed 3, K = {fanout}");
-        let (push, whole) = (run.push.unwrap(), run.whole.unwrap());
+
+        let push = run.push.unwrap();
+        let whole = run.whole.unwrap();
         assert!(whole.silent_us.is_some(), "seed 3, K = {fanout}");
         assert!(push.messages <= whole.messages_until_all && whole.messages_until_all <= whole.messages_until_silent);
     }
@@ -61,8 +66,10 @@ fn rounds_grow_logarithmically() {
         let all: usize = (0..4).map(|seed| pushed(seed).rounds_until(0.9)).sum();
         all as f64 / 4.0
     };
-    let (small, middle, large) = (rounds(50), rounds(200), rounds(800));
-    let (first, second) = (middle - small, large - middle);
+    let [small, middle, large] = [50, 200, 800].map(rounds);
+
+    let first = middle - small;
+    let second = large - middle;
     // Each quadrupling of the nodes adds the same number of rounds: about two at K = 2.
     assert!((0.5..=4.0).contains(&first) && (0.5..=4.0).contains(&second), "seeds 0 to 3: {small}, {middle}, {large}");
 }
@@ -70,30 +77,39 @@ fn rounds_grow_logarithmically() {
 #[test]
 fn output_is_deterministic_and_round_trips() {
     let measure = || groups((0..2).map(|seed| spread(case(60, 2, seed), &program()).unwrap()).collect());
-    let (a, b) = (measure(), measure());
+    let a = measure();
+    let b = measure();
     let text = json(&a, "command").unwrap();
     assert_eq!(text, json(&b, "command").unwrap());
+
     let document: serde_json::Value = serde_json::from_str(&text).unwrap();
     let read: Vec<Group> = serde_json::from_value(document["groups"].clone()).unwrap();
     assert_eq!(read, a);
     assert!(is_as_expected(&a));
+
+    // One node never receives the value.
     let mut lost = a.clone();
     lost[0].runs[0].whole.as_mut().unwrap().arrivals_us.pop();
     assert!(!is_as_expected(&lost) && screen(&lost, 100).contains("never"));
+
     let lines: Vec<String> = csv(&a).lines().map(str::to_owned).collect();
     assert_eq!(lines.len(), 1 + a.len());
     assert!(lines.iter().all(|line| line.split(',').count() == lines[0].split(',').count()));
     let share: f64 = lines[1].split(',').nth(3).unwrap().parse().unwrap();
     assert_eq!(share, a[0].spread(Spreading::share).unwrap().mean);
+
     assert!(sheets(&a).iter().all(|sheet| sheet.standalone().is_ok()));
 }
 
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn ten_thousand_nodes_match_the_theory_with_pushes_only() {
-    let (nodes, seed) = (10_000, 2);
+    let nodes = 10_000;
+    let seed = 2;
+
     let run = spread(push_only(nodes, 3, seed), &program()).unwrap();
     assert!(run.whole.is_none() && !run.is_incomplete());
+
     let groups = groups(vec![run]);
     assert!(is_as_expected(&groups), "seed {seed}: {}", screen(&groups, 100));
     assert!(screen(&groups, 100).contains("/–/–") && !screen(&groups, 100).contains("never"));
@@ -102,11 +118,14 @@ fn ten_thousand_nodes_match_the_theory_with_pushes_only() {
 
 #[test]
 fn relay_reaches_all_nodes_in_two_delays() {
-    let (nodes, seed) = (300, 4);
+    let nodes = 300;
+    let seed = 4;
     let relay = Program { config: Config { strategy: Strategy::Relay, ..Config::default() }, ..program() };
+
     let run = spread(case(nodes, 2, seed), &relay).unwrap();
     assert!(run.push.is_none() && run.all_us().is_some_and(|us| us <= 2 * run.case.latency_us), "seed {seed}: {run:?}");
     assert!(run.whole.as_ref().unwrap().messages_until_all <= nodes as u64, "seed {seed}");
+
     let groups = groups(vec![run]);
     assert!(is_as_expected(&groups) && !screen(&groups, 100).contains("never"));
     assert_eq!(sheets(&groups).len(), 1, "the plot over rounds should be omitted");

@@ -68,9 +68,12 @@ mod tests {
     #[test]
     fn deviation_matches_simulated_pushes() {
         use rand::{RngExt as _, SeedableRng as _};
+
         let seed = 5;
         let mut rng = rand_xorshift::XorShiftRng::seed_from_u64(seed);
-        let (nodes, clusters) = (1_000, 600);
+        let nodes = 1_000;
+        let clusters = 600;
+
         for fanout in [2_usize, 3] {
             let shares: Vec<f64> = (0..clusters)
                 .map(|_| {
@@ -80,7 +83,8 @@ mod tests {
                     while waiting.pop().is_some() {
                         for _ in 0..fanout {
                             let to = rng.random_range(0..nodes);
-                            if !std::mem::replace(&mut has[to], true) {
+                            if !has[to] {
+                                has[to] = true;
                                 waiting.push(to);
                             }
                         }
@@ -90,10 +94,13 @@ mod tests {
                 // Exclude chains that die out immediately, which is possible here because a peer may be drawn twice.
                 .filter(|share| *share > 0.5)
                 .collect();
+
             let mean = shares.iter().sum::<f64>() / shares.len() as f64;
             let variance = shares.iter().map(|share| (share - mean).powi(2)).sum::<f64>() / shares.len() as f64;
-            let (measured, theory) = (variance.sqrt(), deviation(fanout as f64, nodes));
+            let measured = variance.sqrt();
+            let theory = deviation(fanout as f64, nodes);
             assert!((measured / theory - 1.0).abs() < 0.15, "seed {seed}, K = {fanout}: {measured} against {theory}");
+
             let off = (mean - final_share(fanout as f64)).abs();
             assert!(off < tolerance(fanout as f64, nodes, shares.len()), "seed {seed}, K = {fanout}: {off}");
         }

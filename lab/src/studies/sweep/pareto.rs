@@ -43,15 +43,19 @@ mod tests {
             let mut rng = rand_xorshift::XorShiftRng::seed_from_u64(seed);
             let mut coordinate = || f64::from(rng.random_range(0..12_u32));
             let points: Vec<_> = (0..40).map(|i| (i % 9 != 0).then(|| (coordinate(), coordinate()))).collect();
+
             let marked = front(&points);
+
             for (b, on_front) in points.iter().zip(&marked) {
                 let Some(b) = b else {
                     assert!(!on_front, "seed {seed}");
                     continue;
                 };
+
                 // An equivalent definition: no worse in either coordinate, and a different point.
                 let beaten_by = |a: &(f64, f64)| a != b && a.0 <= b.0 && a.1 <= b.1;
                 assert_eq!(*on_front, !points.iter().flatten().any(beaten_by), "seed {seed}: {b:?}");
+
                 let front_beats =
                     points.iter().zip(&marked).any(|(a, front)| *front && a.as_ref().is_some_and(beaten_by));
                 assert_eq!(!on_front, front_beats, "seed {seed}: {b:?}");

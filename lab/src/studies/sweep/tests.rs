@@ -27,10 +27,12 @@ fn sweep(jobs: usize) -> Sweep {
 
 #[test]
 fn output_does_not_depend_on_the_thread_count() {
-    let (one, three) = (sweep(1), sweep(3));
+    let one = sweep(1);
+    let three = sweep(3);
     assert_eq!(csv(&one), csv(&three));
     assert_eq!(json(&one).unwrap(), json(&three).unwrap());
     assert_eq!(screen(&one, 100), screen(&three, 100));
+
     let other =
         Sweep { points: run(&Settings { seed: 8, ..settings() }, &cells(), (2, 1), &|| true).unwrap(), ..sweep(1) };
     assert_ne!(csv(&one), csv(&other));
@@ -62,12 +64,15 @@ fn csv_and_json_can_be_read_back() {
 fn statistics_are_consistent() {
     for point in &sweep(2).points {
         assert_eq!((point.runs, point.valid), (2, 2), "{point:?}");
-        let (median, max) = (point.true_median_ms.unwrap(), point.true_max_ms.unwrap());
+        let median = point.true_median_ms.unwrap();
+        let max = point.true_max_ms.unwrap();
         assert!(median.mean <= max.max && median.min >= 50.0, "{point:?}");
         assert!(point.messages_per_op.min <= point.messages_per_op.mean);
+
         let reached: Vec<f64> = point.coverage_ms.iter().map(|ms| ms.unwrap()).collect();
         assert_eq!(reached.len(), 5);
         assert!(reached[0] == 0.0 && reached.windows(2).all(|pair| pair[0] <= pair[1]), "{reached:?}");
+
         // Little's law: a read misses the writes made during the time that a value takes to reach a node.
         assert!(point.lacking.unwrap().mean < 10.0 * (max.max / 1e3) + 1.0);
     }

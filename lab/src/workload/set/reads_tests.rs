@@ -167,6 +167,7 @@ fn by_definition(history: &History, kills: &[(usize, u64)]) -> usize {
     let killed = |from: &Op, until: &Op| {
         kills.iter().any(|&(node, at)| node == until.node && from.invoked_us <= at && at <= until.completed_us)
     };
+
     let reads: Vec<_> = history.ops.iter().filter_map(|op| Some((op, elements(op)?))).collect();
     let broken = reads.iter().filter(|(later, shown)| {
         reads.iter().any(|(earlier, before)| {

@@ -179,7 +179,7 @@ fn no_stable_value_is_unknown() {
 
 #[test]
 fn value_lost_with_its_only_node_is_counted_separately() {
-    for (unsent, validity) in
+    for (unsent, explanation) in
         [(true, "before any message carried"), (false, "before any message with them had arrived")]
     {
         let mut run = seven();
@@ -191,7 +191,8 @@ fn value_lost_with_its_only_node_is_counted_separately() {
             run.kill(0, 200, &[], &[0]);
         }
         run.end(&[8]);
-        run.finds("set-full", Validity::Valid, &[validity, "7"]);
+
+        run.finds("set-full", Validity::Valid, &[explanation, "7"]);
         assert_eq!(run.judge().validity, Validity::Valid, "{:?}", run.judge().findings);
         let figures = figures(&run);
         assert_eq!((figures.lost.len(), figures.died_unsent.len(), figures.incomplete), (0, usize::from(unsent), 0));
@@ -268,6 +269,7 @@ fn by_definition(history: &History) -> BTreeMap<i64, ElementStatus> {
         present: Option<usize>,
         absent: Option<usize>,
     }
+
     let mut events: Vec<(Micros, bool, &Op)> = Vec::new();
     for op in history.counted() {
         events.push((op.invoked_us, false, op));
@@ -275,6 +277,7 @@ fn by_definition(history: &History) -> BTreeMap<i64, ElementStatus> {
     }
     // Times are unique in these histories, so this order is unambiguous.
     events.sort_by_key(|&(at, ..)| at);
+
     let mut elements: BTreeMap<i64, Element> = BTreeMap::new();
     for (at, completed, op) in events {
         match (&op.call, completed, &op.outcome) {
@@ -298,6 +301,7 @@ fn by_definition(history: &History) -> BTreeMap<i64, ElementStatus> {
             _ => {}
         }
     }
+
     let invoked = |read: usize| history.ops[read].invoked_us;
     let status = |Element { known, present, absent }: Element| {
         if present.is_some() && absent < present {
@@ -308,6 +312,7 @@ fn by_definition(history: &History) -> BTreeMap<i64, ElementStatus> {
             _ => ElementStatus::NeverRead,
         }
     };
+
     elements.into_iter().map(|(value, element)| (value, status(element))).collect()
 }
 
