@@ -52,12 +52,14 @@ fn an_unknown_type_is_error_10_and_named() {
         node.expect_error(&format!(r#""type":"{kind}","echo":1"#), 10, &[kind]);
         node.still_answers();
     }
+
     let escaped =
         [(r#"frob\u006eicate"#, "frobnicate"), (r#"a\"b"#, r#"a"b"#), (r#"a\\b"#, r#"a\b"#), (r#"\ud83d\ude00"#, "😀")];
     for (escaped, kind) in escaped {
         node.expect_error(&format!(r#""type":"{escaped}""#), 10, &[kind]);
         node.still_answers();
     }
+
     node.expect_error(r#""type":"""#, 10, &[]);
     node.still_answers();
     node.finish_cleanly();
@@ -108,6 +110,7 @@ fn a_partly_invalid_configuration_changes_nothing() {
     let mut node = Node::start(9, &[]);
     let contacted = |node: &mut Node| node.ask(r#""type":"gossip_round""#).integer("peers_contacted");
     let before = contacted(&mut node);
+
     for fields in [
         r#""type":"configure","fanout":7,"gossip_interval_ms":0"#,
         r#""type":"configure","gossip_interval_ms":60001,"fanout":7"#,
@@ -117,6 +120,7 @@ fn a_partly_invalid_configuration_changes_nothing() {
         node.expect_error(fields, 12, &[]);
         assert_eq!(contacted(&mut node), before, "after {fields}");
     }
+
     node.expect(r#""type":"configure","fanout":7"#, r#""type": "configure_ok""#);
     assert_eq!(contacted(&mut node), 7);
     node.finish_cleanly();
@@ -157,6 +161,7 @@ fn a_full_set_returns_error_11_with_the_limit() {
     ] {
         assert!(node.ask(fields).kind().ends_with("_ok"));
     }
+
     for fields in [
         r#""type":"broadcast","message":5"#,
         r#""type":"add","element":"5""#,
@@ -168,9 +173,11 @@ fn a_full_set_returns_error_11_with_the_limit() {
         node.expect_error(fields, 11, &["4"]);
         node.still_answers();
     }
+
     // A value that is already in the set needs no capacity.
     node.expect(r#""type":"broadcast","message":"a""#, r#""type": "broadcast_ok""#);
     node.expect(r#""type":"gossip_sync","messages":[2,1]"#, r#""type": "gossip_sync_ok", "new_count": 0"#);
+
     // A peer's value is not merged, and no line is written.
     assert_ignored(&mut node, br#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":6}}"#);
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [1, "a", 2, "b"]"#);
@@ -197,6 +204,7 @@ fn a_full_store_returns_error_11_with_the_limit() {
     let mut node = Node::start(1, &["--max-keys", "2"]);
     node.ask(r#""type":"write","key":"a","value":1"#).string("type");
     node.expect(r#""type":"kv_merge","entries":{"b":{"value":1,"ts":1.5}}"#, r#""type": "kv_merge_ok", "updated": 1"#);
+
     for fields in [
         r#""type":"write","key":"c","value":1"#,
         r#""type":"bench_write","key":"c","value":1"#,
@@ -211,6 +219,7 @@ fn a_full_store_returns_error_11_with_the_limit() {
         let b = r#""type": "kv_read_ok", "key": "b", "value": 1, "ts": 1.500000"#;
         node.expect(r#""type":"kv_read","key":"b""#, b);
     }
+
     // Existing keys can still be written.
     assert_eq!(node.ask(r#""type":"write","key":"a","value":2"#).kind(), "write_ok");
     assert_eq!(node.ask(r#""type":"kv_read","key":"a""#).integer("value"), 2);
@@ -220,7 +229,9 @@ fn a_full_store_returns_error_11_with_the_limit() {
 #[test]
 fn a_full_string_arena_returns_error_11_with_the_limit() {
     let mut node = Node::start(1, &["--max-store-text-bytes", "10"]);
+    // The key and its value take 9 of the 10 bytes.
     assert_eq!(node.ask(r#""type":"write","key":"a","value":"12345678""#).kind(), "write_ok");
+
     for fields in [
         r#""type":"write","key":"a","value":"1234567890""#,
         r#""type":"write","key":"bc","value":1"#,
@@ -234,6 +245,7 @@ fn a_full_string_arena_returns_error_11_with_the_limit() {
         assert_eq!(node.ask(r#""type":"kv_read","key":"a""#).string("value"), "12345678");
         node.expect_error(r#""type":"kv_read","key":1"#, 20, &["Key not found"]);
     }
+
     // Overwriting a value frees its space.
     assert_eq!(node.ask(r#""type":"write","key":"a","value":"123456789""#).kind(), "write_ok");
     assert_eq!(node.ask(r#""type":"txn","txn":[["w","a",1],["w",1,"123456789"]]"#).kind(), "txn_ok");
@@ -297,13 +309,16 @@ fn requests_before_init_get_error_11_from_their_destination() {
     for fields in EVERY_REQUEST {
         node.expect_error(fields, 11, &["not initialised"]);
     }
+
     node.allow_source("n7");
     node.send(r#"{"src":"c1","dest":"n7","body":{"type":"read","msg_id":900}}"#);
     let reply = node.reply();
     assert_eq!((&*reply.src, &*reply.dest, reply.integer("code")), ("n7", "c1", 11), "{}", reply.text);
+
     // Neither kind of peer message is answered or stored.
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":1}}"#);
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"replicate","p_counters":{"n2":1},"n_counters":{}}}"#);
+
     node.init(1);
     assert_nothing_was_stored(&mut node);
     node.still_answers();
@@ -326,7 +341,9 @@ fn a_bad_init_is_error_12_and_a_good_one_can_follow() {
 #[test]
 fn a_repeated_init_is_error_22_only_if_it_differs() {
     let mut node = Node::start(3, &[]);
+    // The same `init` again is accepted.
     node.init(3);
+
     for fields in [
         r#""type":"init","node_id":"n1","node_ids":["n1","n2"]"#,
         r#""type":"init","node_id":"n1","node_ids":["n1","n2","n4"]"#,
@@ -338,6 +355,7 @@ fn a_repeated_init_is_error_22_only_if_it_differs() {
         node.still_answers();
         node.init(3);
     }
+
     // Nothing changed: n3 is still a peer, and n4 is not.
     assert_ignored(&mut node, br#"{"src":"n4","dest":"n1","body":{"type":"gossip","value":4}}"#);
     assert_ignored(&mut node, br#"{"src":"n3","dest":"n1","body":{"type":"gossip","value":3}}"#);
@@ -403,6 +421,7 @@ fn invalid_gossip_is_neither_merged_nor_answered() {
         let line = format!(r#"{{"src":"n2","dest":"n1","body":{{{}}}}}"#, with_long_strings(body));
         assert_ignored(&mut node, line.as_bytes());
     }
+
     assert_nothing_was_stored(&mut node);
     node.finish_cleanly();
 }
@@ -499,6 +518,7 @@ fn invalid_utf8_is_never_answered() {
 fn a_line_nested_too_deeply_is_not_answered() {
     let mut node = Node::start(2, &[]);
     let deep = |open: &str, close: &str, depth: usize| format!("{}1{}", open.repeat(depth), close.repeat(depth));
+
     for depth in [10_000, 100_000] {
         for value in [
             deep("[", "]", depth),
@@ -518,6 +538,7 @@ fn a_line_nested_too_deeply_is_not_answered() {
             }
         }
     }
+
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": []"#);
     node.finish_cleanly();
 }

@@ -14,12 +14,14 @@ fn conversations() -> Vec<(PathBuf, String, String)> {
     let files = folders.flat_map(|folder| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()));
     let mut inputs: Vec<PathBuf> = files.filter(|file| file.to_string_lossy().ends_with(".in.jsonl")).collect();
     inputs.sort();
+
     let read = |file: &Path| fs::read_to_string(file).unwrap_or_else(|why| panic!("{}: {why}", file.display()));
     let expected_of = |input: &Path| input.to_string_lossy().replace(".in.jsonl", ".expected.txt");
     inputs
         .into_iter()
         .map(|input| {
-            let (lines, expected) = (read(&input), read(Path::new(&expected_of(&input))));
+            let lines = read(&input);
+            let expected = read(Path::new(&expected_of(&input)));
             (input, lines, expected)
         })
         .collect()
@@ -129,10 +131,14 @@ fn replicate_is_merged_and_not_answered() {
 fn a_read_before_the_workload_is_known_names_the_option_once() {
     let hints = |args: &[&str], requests: &[&str]| {
         let mut node = Node::start(1, args);
-        requests.iter().for_each(|request| drop(node.ask(request)));
+        for request in requests {
+            node.ask(request);
+        }
         node.finish().stderr.matches("--workload g-counter").count()
     };
-    let (read, add) = (r#""type":"read""#, r#""type":"add","delta":1"#);
+    let read = r#""type":"read""#;
+    let add = r#""type":"add","delta":1"#;
+
     assert_eq!(hints(&[], &[read, read, add, read]), 1);
     assert_eq!(hints(&[], &[add, read]), 0);
     assert_eq!(hints(&[], &[r#""type":"topology","topology":{}"#, read]), 0);

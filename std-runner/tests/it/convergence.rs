@@ -128,6 +128,7 @@ fn all_stores_are_equal(cluster: &Cluster) -> Result<(), String> {
                 _ => format!("nothing but {} {}", reply.field("code"), reply.field("text")),
             })
             .collect();
+
         if stored.len() != 1 || stored.iter().any(|stored| stored.starts_with("nothing")) {
             return Err(format!("{key} is {stored:?}"));
         }
@@ -157,6 +158,7 @@ fn all_know_convergence(cluster: &Cluster) {
 fn converged(workload: &Workload, nodes: usize, delay: Duration) -> Cluster {
     let _turn = LOAD.lock().unwrap_or_else(PoisonError::into_inner);
     let cluster = Cluster::start(nodes, &["--workload", workload.name], delay);
+
     (workload.load)(&cluster);
     let acknowledged = Instant::now();
     while let Err(missing) = (workload.check)(&cluster) {
@@ -164,6 +166,7 @@ fn converged(workload: &Workload, nodes: usize, delay: Duration) -> Cluster {
         assert!(waited < CONVERGED_WITHIN, "{} on {nodes} nodes after {waited:?}: {missing}", workload.name);
         thread::sleep(Duration::from_millis(5));
     }
+
     eprintln!(
         "{} on {nodes} nodes, delay {delay:?}: {:.1?} from the last acknowledgement until all are equal",
         workload.name,
@@ -240,8 +243,10 @@ fn an_uncontacted_node_polls_a_second_after_its_first_message() {
 #[test]
 fn strings_of_65536_bytes_replicate_with_both_strategies() {
     // Both strings have the maximum length. The second is sent in an escaped form twelve times as long as its contents.
-    let (plain, quotes) = ("a".repeat(65_536), "\"".repeat(32_768));
+    let plain = "a".repeat(65_536);
+    let quotes = "\"".repeat(32_768);
     let escaped = format!("\"{}\"", "\\u0022".repeat(32_768));
+
     for strategy in ["rumor", "relay"] {
         let args = ["--strategy", strategy, "--max-text-bytes", "65536", "--max-store-text-bytes", "300000"];
         let cluster = Cluster::start(3, &args, Duration::from_millis(10));
@@ -252,11 +257,13 @@ fn strings_of_65536_bytes_replicate_with_both_strategies() {
         ] {
             assert_eq!(cluster.ask(0, &fields).kind(), kind);
         }
+
         // These writes reuse the string arena many times.
         for n in 0..40 {
             let fields = format!(r#""type":"write","key":1,"value":{}"#, json!(format!("{n}{}", &plain[2..])));
             assert_eq!(cluster.ask(n % 3, &fields).kind(), "write_ok");
         }
+
         assert!(cluster.wait_until_silent(QUIET, SILENT_WITHIN), "{strategy}: the nodes should go silent");
         let read = cluster.ask_all(r#""type":"kv_read","key":1"#);
         assert!(read.iter().all(|line| line.string("value") == format!("39{}", &plain[2..])), "{strategy}");
@@ -280,12 +287,17 @@ fn a_process_joins_and_another_leaves() {
                 thread::sleep(Duration::from_millis(20));
             }
         };
+
         for value in 0..20 {
             cluster.ask(value % 4, &format!(r#""type":"broadcast","message":{value}"#));
         }
+
+        // The fifth node, n5, joins and receives the 20 values.
         assert_eq!(cluster.ask(1, r#""type":"join","node_id":"n5""#).kind(), "join_ok");
         until(4, r#""type":"digest""#, &|reply| reply.contains(r#""count": 20"#));
         until(4, r#""type":"members""#, &|reply| reply.contains(r#""n1""#) && !reply.contains("false"));
+
+        // The third node, n3, hands its last value over as it leaves.
         cluster.ask(2, r#""type":"broadcast","message":"last""#);
         assert_eq!(cluster.ask(2, r#""type":"leave""#).kind(), "leave_ok");
         until(2, r#""type":"members""#, &|reply| !reply.contains(r#""n1": "#));
@@ -293,6 +305,7 @@ fn a_process_joins_and_another_leaves() {
             until(node, r#""type":"digest""#, &|reply| reply.contains(r#""count": 21"#));
             until(node, r#""type":"members""#, &|reply| !reply.contains(r#""n3""#) && !reply.contains("false"));
         }
+
         assert!(cluster.wait_until_silent(QUIET, SILENT_WITHIN), "{strategy}");
         cluster.finish();
     }

@@ -21,12 +21,16 @@ fn memory_kib(pid: u32, row: &str) -> u64 {
 /// Runs `attack`, then asserts that the next line is answered and that memory grew by at most [`GROWTH_KIB`].
 fn survives(name: &str, node: &mut Node, attack: impl FnOnce(&mut Node)) {
     node.still_answers();
-    let (rss_before, peak_before) = (memory_kib(node.pid(), "VmRSS:"), memory_kib(node.pid(), "VmHWM:"));
+    let rss_before = memory_kib(node.pid(), "VmRSS:");
+    let peak_before = memory_kib(node.pid(), "VmHWM:");
+
     let started = Instant::now();
     attack(node);
     node.still_answers();
     let took = started.elapsed();
-    let (rss, peak) = (memory_kib(node.pid(), "VmRSS:"), memory_kib(node.pid(), "VmHWM:"));
+
+    let rss = memory_kib(node.pid(), "VmRSS:");
+    let peak = memory_kib(node.pid(), "VmHWM:");
     eprintln!("{name}: {took:.1?}, RSS {rss_before} to {rss} KiB, peak {peak_before} to {peak} KiB");
     assert!(rss < rss_before + GROWTH_KIB, "{name}: RSS from {rss_before} to {rss} KiB");
     assert!(peak < peak_before.max(rss_before) + GROWTH_KIB, "{name}: peak from {peak_before} to {peak} KiB");
@@ -197,6 +201,7 @@ fn all_queued_requests_are_answered_before_the_end() {
 fn a_closed_stdout_stops_the_node_quietly() {
     let mut child = command().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
+
     let mut stdin = child.stdin.take().unwrap();
     let init = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1","n2"]}}"#;
     // The node is expected to close the pipe, and may already have done so.
@@ -205,12 +210,14 @@ fn a_closed_stdout_stops_the_node_quietly() {
         let line = format!(r#"{{"src":"c1","dest":"n1","body":{{"type":"broadcast","message":1,"msg_id":{msg_id}}}}}"#);
         let _ = stdin.write_all(format!("{line}\n").as_bytes());
     }
+
     // The input stays open.
     let status = wait_for_exit(&mut child, TIMEOUT);
     if status.is_none() {
         child.kill().unwrap();
     }
     let output = child.wait_with_output().unwrap();
+
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(status.and_then(|status| status.code()), Some(0), "{stderr}");
     assert!(!stderr.contains("panicked"), "{stderr}");
@@ -227,13 +234,16 @@ fn a_closed_stderr_does_not_stop_the_node() {
         .spawn()
         .unwrap();
     drop(child.stderr.take());
+
     let mut stdin = child.stdin.take().unwrap();
     let init = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#;
     let echo = r#"{"src":"c1","dest":"n1","body":{"type":"echo","echo":1,"msg_id":2}}"#;
     stdin.write_all(format!("word\n{init}\nword\n[\n{echo}\n").as_bytes()).unwrap();
     drop(stdin);
+
     let output = child.wait_with_output().unwrap();
     assert!(output.status.success(), "{:?}", output.status);
+    // Two replies, and the empty rest after the last newline.
     assert_eq!(output.stdout.split(|byte| *byte == b'\n').count(), 3, "{}", String::from_utf8_lossy(&output.stdout));
 }
 

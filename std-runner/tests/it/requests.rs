@@ -138,9 +138,11 @@ fn assert_ratio(reply: &Line, name: &str, of: i64, per: i64) {
         assert_eq!(text, "0", "{}", reply.text);
         return;
     }
+
     if let Some((_, decimals)) = text.split_once('.') {
         assert!(decimals.len() <= 3 && !decimals.ends_with('0') && !decimals.is_empty(), "{}", reply.text);
     }
+
     let ratio: f64 = text.parse().unwrap();
     assert!((ratio - of as f64 / per as f64).abs() < 0.001, "{of} / {per} in {}", reply.text);
 }
@@ -163,7 +165,7 @@ fn init_and_topology_are_acknowledged() {
 #[test]
 fn replies_have_consecutive_msg_ids() {
     let mut node = Node::spawn(&[]);
-    let incarnation = [
+    let conversation = [
         (
             r#"{"src":"c0","dest":"n3","body":{"type":"init","msg_id":1,"node_id":"n3","node_ids":["n3"]}}"#,
             r#"{"src": "n3", "dest": "c0", "body": {"type": "init_ok", "in_reply_to": 1, "msg_id": 0}}"#,
@@ -181,8 +183,9 @@ fn replies_have_consecutive_msg_ids() {
             r#"{"src": "n3", "dest": "c2", "body": {"type": "read_ok", "messages": [1000], "in_reply_to": 4294967297, "msg_id": 3}}"#,
         ),
     ];
+
     node.allow_source("n3");
-    for (request, reply) in incarnation {
+    for (request, reply) in conversation {
         node.send(request);
         assert_eq!(node.reply().text, reply);
     }
@@ -201,6 +204,7 @@ fn key_order_whitespace_and_unknown_keys_are_ignored() {
         "{\"src\":\"c1\",\"dest\":\"n1\",\"body\":{\"type\":\"echo\",\"echo\":1,\"msg_id\":70}}\r",
         r#"{"s\u0072c":"c1","d\u0065st":"n1","bod\u0079":{"typ\u0065":"ech\u006f","\u0065cho":1,"msg\u005fid":70}}"#,
     ];
+
     for line in lines {
         node.send(line);
         let reply = node.reply();
@@ -227,6 +231,7 @@ fn echo_returns_any_json_value_with_canonical_separators() {
     for (sent, back) in ECHOES {
         node.expect(&format!(r#""type":"echo","echo":{sent}"#), &format!(r#""type": "echo_ok", "echo": {back}"#));
     }
+
     for sent in ECHOES_BY_MEANING {
         let reply = node.ask(&format!(r#""type":"echo","echo":{sent}"#));
         assert_keys(&reply, &["echo"]);
@@ -239,6 +244,7 @@ fn echo_returns_any_json_value_with_canonical_separators() {
 fn generated_ids_are_unique_across_nodes_and_restarts() {
     let mut seen = HashSet::new();
     let init = |id: &str| format!(r#""type":"init","node_id":"{id}","node_ids":["n1","n2"]"#);
+
     for (args, id, dest) in [
         (&[][..], "n1", "n1"),
         (&[][..], "n2", "n2"),
@@ -247,11 +253,13 @@ fn generated_ids_are_unique_across_nodes_and_restarts() {
     ] {
         let mut node = Node::spawn(args);
         node.expect_source(dest);
+
         let ask = |node: &mut Node, fields: &str, msg_id: u32| {
             node.send(&format!(r#"{{"src":"c1","dest":"{dest}","body":{{{fields},"msg_id":{msg_id}}}}}"#));
             node.reply()
         };
         assert_eq!(ask(&mut node, &init(id), 0).kind(), "init_ok");
+
         for msg_id in 1..=500 {
             let reply = ask(&mut node, r#""type":"generate""#, msg_id);
             assert_keys(&reply, &["id"]);
@@ -259,7 +267,8 @@ fn generated_ids_are_unique_across_nodes_and_restarts() {
             assert!(seen.insert(reply.string("id").to_owned()), "duplicate id: {}", reply.text);
         }
     }
-    assert_eq!(seen.len(), 2_000);
+
+    assert_eq!(seen.len(), 4 * 500, "each of the four processes should generate 500 ids");
 }
 
 #[test]
@@ -279,6 +288,7 @@ fn read_follows_the_workload_option() {
         node.expect(r#""type":"read""#, &format!(r#""type": "read_ok", {read_after}"#));
         node.finish_cleanly();
     }
+
     let mut node = Node::start(1, &["--workload", "kv"]);
     node.expect_error(r#""type":"read""#, 10, &[]);
     node.finish_cleanly();
@@ -306,8 +316,10 @@ fn by_default_the_latest_typed_request_selects_the_workload() {
         assert_keys(&reply, if kind == "messages" { &["messages"] } else { &["value"] });
         kind
     };
+
     let mut node = Node::start(2, &[]);
     assert_eq!(key_of_read(&mut node), "messages", "a fresh node should answer `read` with `messages`");
+
     for (fields, expected) in [
         (r#""type":"add","delta":5"#, "integer"),
         (r#""type":"echo","echo":1"#, "integer"),
@@ -322,7 +334,8 @@ fn by_default_the_latest_typed_request_selects_the_workload() {
         node.ask(fields);
         assert_eq!(key_of_read(&mut node), expected, "after {fields}");
     }
-    // Data from a peer no longer determines the workload.
+
+    // After a typed request, data from a peer does not change the workload.
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":9}}"#);
     assert_eq!(key_of_read(&mut node), "integer");
     node.finish_cleanly();
@@ -351,6 +364,7 @@ fn broadcast_values_are_read_once_each_in_order_of_arrival() {
     for (sent, _) in VALUES.iter().chain(VALUES).rev().chain(VALUES) {
         node.expect(&format!(r#""type":"broadcast","message":{sent}"#), r#""type": "broadcast_ok""#);
     }
+
     let printed: Vec<&str> = VALUES.iter().rev().map(|(_, printed)| *printed).collect();
     node.expect(r#""type":"read""#, &format!(r#""type": "read_ok", "messages": [{}]"#, printed.join(", ")));
     node.finish_cleanly();
@@ -362,6 +376,7 @@ fn g_set_elements_are_read_once_each_in_arrival_order() {
     for (sent, _) in VALUES.iter().chain(VALUES) {
         node.expect(&format!(r#""type":"add","element":{sent}"#), r#""type": "add_ok""#);
     }
+
     let printed: Vec<&str> = VALUES.iter().map(|(_, printed)| *printed).collect();
     node.expect(r#""type":"read""#, &format!(r#""type": "read_ok", "value": [{}]"#, printed.join(", ")));
     node.finish_cleanly();
@@ -377,7 +392,9 @@ fn a_string_is_the_same_value_however_it_is_escaped() {
         }
         expected.push(json!(meaning));
     }
+
     assert_eq!(node.ask(r#""type":"read""#).field("messages"), &Value::Array(expected));
+
     for (one, other, meaning) in SAME_STRINGS {
         let written = ts(&node.ask(&format!(r#""type":"write","key":{one},"value":{other}"#)));
         let read = node.ask(&format!(r#""type":"kv_read","key":{other}"#));
@@ -388,6 +405,7 @@ fn a_string_is_the_same_value_however_it_is_escaped() {
             read.text
         );
     }
+
     assert_eq!(node.ask(r#""type":"bench_report""#).integer("keys_stored"), i64::try_from(SAME_STRINGS.len()).unwrap());
     node.finish_cleanly();
 }
@@ -417,6 +435,7 @@ fn a_gossip_round_immediately_contacts_fanout_peers() {
     let mut node = Node::start(9, &[]);
     let round = |peers: u32| format!(r#""type": "gossip_round_ok", "peers_contacted": {peers}, "messages_sent": 0"#);
     node.expect(r#""type":"gossip_round""#, &round(2));
+    // A fanout above the eight peers reaches only those.
     for (fanout, peers) in [(3, 3), (1, 1), (8, 8), (255, 8), (9, 8), (2, 2)] {
         node.expect(&format!(r#""type":"configure","fanout":{fanout}"#), r#""type": "configure_ok""#);
         node.expect(r#""type":"gossip_round""#, &round(peers));
@@ -433,12 +452,16 @@ fn a_gossip_round_immediately_contacts_fanout_peers() {
 fn a_gossip_round_sends_new_values() {
     // The first value is pushed immediately. The second would wait for a minute.
     let mut node = Node::start(3, &["--gossip-interval-ms", "60000"]);
+
     node.ask(r#""type":"broadcast","message":"first""#);
     node.wait_for_peer_lines(2);
+
     node.ask(r#""type":"broadcast","message":"second""#);
     let round = node.ask(r#""type":"gossip_round""#);
     assert_keys(&round, &["peers_contacted", "messages_sent"]);
     assert_eq!((round.integer("peers_contacted"), round.integer("messages_sent")), (2, 2), "{}", round.text);
+
+    // Two lines for each of the two values.
     node.wait_for_peer_lines(4);
     let second = node.peer_lines.iter().filter(|line| line.text.contains(r#""second""#));
     let dests: HashSet<&str> = second.map(|line| &*line.dest).collect();
@@ -451,6 +474,7 @@ fn gossip_stats_count_broadcasts_lines_to_peers_and_values() {
     let keys = ["broadcasts_received", "gossip_messages_sent", "messages_per_op", "unique_messages"];
     let mut node = Node::start(4, &["--gossip-interval-ms", "20"]);
     let mut distinct = HashSet::new();
+
     for round in 0..20 {
         let stats = node.ask(r#""type":"gossip_stats""#);
         assert_keys(&stats, &keys);
@@ -459,6 +483,7 @@ fn gossip_stats_count_broadcasts_lines_to_peers_and_values() {
         assert_eq!(stats.integer("gossip_messages_sent"), sent, "{}", stats.text);
         assert_eq!(stats.integer("unique_messages"), i64::try_from(distinct.len()).unwrap(), "{}", stats.text);
         assert_ratio(&stats, "messages_per_op", sent, round);
+
         // Every third value is a duplicate, which still counts as a broadcast.
         let value = if round % 3 == 2 { round - 1 } else { round };
         distinct.insert(value);
@@ -476,6 +501,7 @@ fn gossip_stats_of_a_node_alone_have_an_integer_ratio() {
             r#""type": "gossip_stats_ok", "broadcasts_received": {broadcasts}, "gossip_messages_sent": 0, "messages_per_op": 0, "unique_messages": {unique}"#
         )
     };
+
     node.expect(r#""type":"gossip_stats""#, &stats(0, 0));
     for (message, broadcasts, unique) in [(1, 1, 1), (1, 2, 1), (2, 3, 2)] {
         node.ask(&format!(r#""type":"broadcast","message":{message}"#));
@@ -495,10 +521,12 @@ fn gossip_sync_merges_values_and_is_answered_even_to_a_node() {
             &format!(r#""type": "gossip_sync_ok", "new_count": {new}"#),
         );
     }
+
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip_sync","messages":[3,4],"msg_id":5}}"#);
     let reply = node.reply();
     assert_keys(&reply, &["new_count"]);
     assert_eq!((&*reply.dest, reply.integer("new_count"), reply.in_reply_to()), ("n2", 1, Some(5)));
+
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [1, "1", -5, 2, 3, 4]"#);
     node.finish_cleanly();
 }
@@ -518,10 +546,12 @@ fn digests_are_independent_of_arrival_order() {
     let mut back = Node::start(2, &[]);
     let mut digests = vec![digest_of(&mut forth, 0)];
     assert_eq!(digests[0], digest_of(&mut back, 0));
+
     for (count, (value, _)) in VALUES.iter().enumerate() {
         forth.ask(&format!(r#""type":"broadcast","message":{value}"#));
         digests.push(digest_of(&mut forth, count + 1));
     }
+
     for (value, _) in VALUES.iter().rev() {
         back.ask(&format!(r#""type":"gossip_sync","messages":[{value}]"#));
     }
@@ -549,16 +579,20 @@ fn digest_sync_merges_and_returns_the_set_on_a_mismatch() {
     let mismatch = |transferred: u32, set: &str| {
         format!(r#""type": "digest_sync_ok", "match": false, "transferred": {transferred}, "local_messages": [{set}]"#)
     };
+
+    // The set is empty.
     node.expect(&sync(&empty, "null"), matching);
     node.expect(&sync(&empty, "[]"), matching);
     node.expect(&sync("nonsense", "null"), &mismatch(0, ""));
     node.expect(&sync("", "[]"), &mismatch(0, ""));
+
     node.expect(&sync("nonsense", r#"[3,"a",3]"#), &mismatch(2, r#"3, "a""#));
     let full = digest_of(&mut node, 2);
     node.expect(&sync(&empty, "null"), &mismatch(0, r#"3, "a""#));
     node.expect(&sync(&empty, r#"["a"]"#), &mismatch(0, r#"3, "a""#));
     node.expect(&sync(&full, "null"), matching);
     node.expect(&sync(&full, r#"[3,"a"]"#), matching);
+
     node.expect(&sync("nonsense", r#"["a",-1]"#), &mismatch(1, r#"3, "a", -1"#));
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [3, "a", -1]"#);
     node.finish_cleanly();
@@ -583,15 +617,18 @@ fn gossip_status_reports_value_rounds_peers_and_latency() {
     let status = node.ask(r#""type":"gossip_status""#);
     assert_keys(&status, &keys);
     assert_eq!((status.integer("local_value"), status.integer("convergence_ms")), (0, 0), "{}", status.text);
+
     node.ask(r#""type":"add","delta":-7"#);
     node.wait_for_peer_lines(2);
     std::thread::sleep(Duration::from_millis(60));
+
     // No peer has answered, so `convergence_ms` still grows.
     let waiting = node.ask(r#""type":"gossip_status""#);
     assert_keys(&waiting, &keys);
     assert_eq!((waiting.integer("local_value"), waiting.integer("peers_synced")), (-7, 0), "{}", waiting.text);
     assert!(waiting.integer("gossip_rounds") > 0, "{}", waiting.text);
     assert!(waiting.integer("convergence_ms") >= 60, "{}", waiting.text);
+
     std::thread::sleep(Duration::from_millis(60));
     let later = node.ask(r#""type":"gossip_status""#);
     assert!(later.integer("convergence_ms") >= waiting.integer("convergence_ms") + 60, "{}", later.text);
@@ -604,6 +641,7 @@ fn an_addition_is_replicated_as_whole_vectors() {
     let mut node = Node::start(3, &["--workload", "pn-counter"]);
     node.ask(r#""type":"add","delta":5"#);
     node.ask(r#""type":"add","delta":-2"#);
+
     // A tick may have run between the two replies.
     let total = |line: &Line, name: &str| {
         let slots =
@@ -612,6 +650,7 @@ fn an_addition_is_replicated_as_whole_vectors() {
     };
     let is_all =
         |line: &Line| line.kind() == "replicate" && (total(line, "p_counters"), total(line, "n_counters")) == (5, 2);
+
     let mut seen = 0;
     while !node.peer_lines[seen..].iter().any(is_all) {
         seen = node.peer_lines.len();
@@ -632,6 +671,7 @@ fn an_addition_is_not_replicated_immediately() {
 fn replicate_is_merged_slot_by_slot_with_max_and_not_answered() {
     let mut node = Node::start(3, &["--workload", "pn-counter"]);
     node.ask(r#""type":"add","delta":100"#);
+    // Each row has the sender, its vectors, and the value after the merge.
     for (src, counters, value) in [
         ("n2", r#""p_counters":{"n1":0,"n2":10},"n_counters":{"n1":0,"n2":0}"#, 110),
         ("n2", r#""p_counters":{"n2":10},"n_counters":{"n2":3}"#, 107),
@@ -667,11 +707,13 @@ fn a_bare_value_is_forwarded_but_not_to_its_sender() {
     for value in 0..6 {
         let mut node = Node::start(3, &[]);
         node.send(&format!(r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip","value":{value}}}}}"#));
+
         while !node.peer_lines.iter().any(|line| line.dest == "n3") {
             node.wait_for_peer_lines(node.peer_lines.len() + 1);
         }
         std::thread::sleep(Duration::from_millis(300));
         node.still_answers();
+
         let carrying: Vec<&Line> = node.peer_lines.iter().filter(|line| line.body.contains_key("value")).collect();
         assert!(carrying.iter().any(|line| line.dest == "n3" && line.integer("value") == value), "{carrying:#?}");
         assert!(carrying.iter().all(|line| line.dest != "n2"), "{carrying:#?}");
@@ -681,6 +723,7 @@ fn a_bare_value_is_forwarded_but_not_to_its_sender() {
 #[test]
 fn write_timestamps_have_six_decimals_and_always_increase() {
     let mut node = Node::start(1, &["--workload", "kv"]);
+    // The node's wall clock may differ from this one by 10 s.
     let mut last = wall_micros() - 10_000_000;
     for n in 0..500 {
         let reply = node.ask(&format!(r#""type":"write","key":{},"value":{n}"#, n % 7));
@@ -689,6 +732,7 @@ fn write_timestamps_have_six_decimals_and_always_increase() {
         assert!(ts(&reply) > last, "{} is not after {}", reply.text, seconds(last));
         last = ts(&reply);
     }
+
     assert!(last < wall_micros() + 10_000_000, "{}", seconds(last));
     node.finish_cleanly();
 }
@@ -697,6 +741,7 @@ fn write_timestamps_have_six_decimals_and_always_increase() {
 fn a_written_value_is_read_with_its_key_and_timestamp() {
     let mut node = Node::start(1, &["--workload", "kv"]);
     for (n, (key, printed)) in VALUES.iter().enumerate() {
+        // Each key gets another of the values.
         let (value, value_printed) = VALUES[(n * 5 + 3) % VALUES.len()];
         let written = node.ask(&format!(r#""type":"write","key":{key},"value":{value}"#));
         let expected =
@@ -731,6 +776,7 @@ fn a_missing_key_is_error_20() {
 #[test]
 fn kv_merge_keeps_timestamps_and_applies_only_later_ones() {
     let mut node = Node::start(1, &["--workload", "kv"]);
+    // The entry's timestamp and value, the count of updated keys, and the value and timestamp that are then read.
     for (ts, value, updated, read, read_ts) in [
         ("1000.000001", "1", 1, "1", "1000.000001"),
         ("1000.000001", "2", 0, "1", "1000.000001"),
@@ -771,6 +817,7 @@ fn kv_merge_counts_the_keys_it_changed() {
             &format!(r#""type": "kv_merge_ok", "updated": {updated}"#),
         );
     }
+
     node.expect(r#""type":"kv_read","key":"b""#, r#""type": "kv_read_ok", "key": "b", "value": "y", "ts": 6.500000"#);
     node.expect(r#""type":"kv_read","key":"1""#, r#""type": "kv_read_ok", "key": "1", "value": 2, "ts": 5.500000"#);
     node.expect_error(r#""type":"kv_read","key":1"#, 20, &["Key not found"]);
@@ -783,6 +830,7 @@ fn a_write_is_later_than_everything_merged_before_it() {
     let ahead = wall_micros() + 300_000;
     let merge = format!(r#""type":"kv_merge","entries":{{"k":{{"value":1,"ts":{}}}}}"#, seconds(ahead));
     node.expect(&merge, r#""type": "kv_merge_ok", "updated": 1"#);
+
     let written = node.ask(r#""type":"write","key":"k","value":2"#);
     assert!(ts(&written) > ahead, "{} is not after {}", written.text, seconds(ahead));
     assert_eq!(node.ask(r#""type":"kv_read","key":"k""#).integer("value"), 2);
@@ -797,9 +845,12 @@ fn bench_writes_are_numbered_and_reported() {
             r#""type": "bench_report_ok", "total_writes": {writes}, "total_gossip_msgs": 0, "msgs_per_write": 0, "keys_stored": {keys}"#
         )
     };
+
     node.expect(r#""type":"bench_report""#, &report(0, 0));
     node.ask(r#""type":"write","key":"w","value":0"#);
     node.expect(r#""type":"bench_report""#, &report(0, 1));
+
+    // Each row has the key, the number of the write, and the keys that are then stored.
     for (key, id, keys) in [("a", 1, 2), ("b", 2, 3), ("a", 3, 3), ("w", 4, 3)] {
         node.expect(
             &format!(r#""type":"bench_write","key":"{key}","value":{id}"#),
@@ -821,6 +872,7 @@ fn the_bench_report_counts_lines_to_peers_per_write() {
         assert_eq!(report.integer("total_writes"), writes, "{}", report.text);
         assert_eq!(report.integer("total_gossip_msgs"), sent, "{}", report.text);
         assert_ratio(&report, "msgs_per_write", sent, writes);
+
         node.ask(&format!(r#""type":"bench_write","key":{},"value":{writes}"#, writes % 4));
         std::thread::sleep(Duration::from_millis(7));
     }
@@ -842,6 +894,8 @@ fn bench_stats_add_reads_staleness_and_convergence() {
         "arrival_ms_median",
         "arrival_ms_max",
     ];
+
+    // `counts` are the values of the first six keys.
     let assert_stats = |node: &mut Node, counts: [i64; 6]| {
         let stats = node.ask(r#""type":"bench_stats""#);
         assert_keys(&stats, &keys);
@@ -849,6 +903,7 @@ fn bench_stats_add_reads_staleness_and_convergence() {
         assert_eq!(keys.map(|key| stats.field(key).as_i64().unwrap_or(-1))[..6], counts, "{}", stats.text);
         assert!(stats.integer("convergence_ms_median") <= stats.integer("convergence_ms_max"), "{}", stats.text);
     };
+
     assert_stats(&mut node, [0, 0, 0, 0, 0, 0]);
     node.ask(r#""type":"bench_write","key":"k","value":1"#);
     assert_stats(&mut node, [1, 0, 0, 1, 0, 0]);
@@ -881,6 +936,7 @@ fn a_transaction_applies_in_order_and_returns_its_reads() {
     ] {
         node.expect(&format!(r#""type":"txn","txn":{txn}"#), &format!(r#""type": "txn_ok", "txn": {done}"#));
     }
+
     assert_eq!(node.ask(r#""type":"kv_read","key":1"#).string("value"), "x");
     node.finish_cleanly();
 }
@@ -894,6 +950,7 @@ fn the_writes_of_a_transaction_share_one_new_timestamp() {
         let [a, b] = ["a", "b"].map(|key| ts(&node.ask(&format!(r#""type":"kv_read","key":"{key}""#))));
         assert_eq!(a, b);
         assert!(a > last, "{} is not after {}", seconds(a), seconds(last));
+
         last = ts(&node.ask(r#""type":"write","key":"k","value":1"#));
         assert!(last > a, "{} is not after {}", seconds(last), seconds(a));
     }
@@ -916,7 +973,7 @@ fn a_refused_transaction_leaves_nothing_behind() {
 
 #[test]
 fn the_same_input_produces_the_same_bytes() {
-    let incarnation = || {
+    let output_of_run = || {
         let mut node = Node::start(1, &["--seed", "7", "--incarnation", "3"]);
         for fields in [
             r#""type":"echo","echo":{"a":[1,2.5,"é\n\u0001"]}"#,
@@ -935,9 +992,11 @@ fn the_same_input_produces_the_same_bytes() {
         ] {
             node.ask(fields);
         }
+
         String::from_utf8(node.finish().stdout).unwrap()
     };
-    assert_eq!(incarnation(), incarnation());
+
+    assert_eq!(output_of_run(), output_of_run());
 }
 
 #[test]

@@ -43,12 +43,16 @@ fn with_capacities(mut process: Command) -> Command {
 fn answers(mut program: Command, args: &[&str], input: &[u8]) -> String {
     let mut child =
         program.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let (mut stdin, mut stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let mut stdin = child.stdin.take().unwrap();
+    let mut stdout = child.stdout.take().unwrap();
+
+    // A thread writes the input, or both pipes could fill up and block each other.
     let mut printed = String::new();
     thread::scope(|scope| {
         scope.spawn(move || stdin.write_all(input).unwrap());
         stdout.read_to_string(&mut printed).unwrap();
     });
+
     let status = child.wait().unwrap();
     assert!(status.success(), "{program:?}: {status:?} after {printed}");
     printed
@@ -188,16 +192,19 @@ fn bad_requests_get_the_same_errors() {
             conversation.bad_line(line);
         }
     }
+
     for (template, _) in VALUE_PLACES {
         for value in UNSUPPORTED_VALUES {
             let line = conversation.request(&with_long_strings(&template.replace("VALUE", value)));
             conversation.bad_line(line);
         }
     }
+
     for (fields, _) in DUPLICATE_KNOWN_KEYS.iter().chain(DUPLICATE_UNKNOWN_KEYS) {
         let line = conversation.request(fields);
         conversation.bad_line(line);
     }
+
     conversation.read_state();
     assert_same_bytes(&[], &conversation.lines, "bad requests");
 }
@@ -224,6 +231,7 @@ fn early_requests_and_bad_inits_get_the_same_errors() {
 fn both_ignore_non_messages() {
     let mut conversation = Conversation::of(1);
     let good = r#"{"src":"c1","dest":"n1","body":{"type":"echo","echo":[-1.5e3,"\n\u00e9",null],"msg_id":900}}"#;
+
     for bad in NOT_A_VALUE {
         conversation
             .bad_line(format!(r#"{{"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"echo":{bad}}}}}"#));
@@ -231,24 +239,30 @@ fn both_ignore_non_messages() {
             r#"{{"q":{bad},"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"echo":1}}}}"#
         ));
     }
+
     for line in NOT_A_LINE {
         conversation.bad_line(line.replace("GOOD", good));
     }
     for line in UNANSWERABLE {
         conversation.bad_line(with_long_strings(line));
     }
+
     for bad in NOT_UTF8 {
         conversation
             .bad_line([br#"{"src":"c1","dest":"n1","body":{"type":"echo","msg_id":9,"q":""#, *bad, br#""}}"#].concat());
         conversation.bad_line(bad);
     }
+
+    // Every proper prefix of a good line.
     for end in 0..good.len() {
         conversation.bad_line(&good.as_bytes()[..end]);
     }
+
     for control in 0..=b' ' {
         conversation.bad_line([&[control], good.as_bytes()].concat());
         conversation.bad_line([control, control]);
     }
+
     conversation.read_state();
     assert_same_bytes(&[], &conversation.lines, "no messages");
 }
@@ -273,6 +287,7 @@ fn both_ignore_deep_nesting() {
             }
         }
     }
+
     conversation.read_state();
     assert_same_bytes(&[], &conversation.lines, "nesting");
 }
@@ -305,21 +320,26 @@ fn both_reach_each_capacity_at_the_same_item() {
         conversation
             .line(format!(r#"{{"src":"{}","dest":"n1","body":{{"type":"read","msg_id":9}}}}"#, "c".repeat(bytes - 9)));
     }
+
     for bytes in 240..=256 {
         conversation.ask(&format!(r#""type":"echo","echo":"{}""#, "e".repeat(bytes)));
     }
+
     for number in 0..30 {
         conversation.ask(&format!(r#""type":"write","key":{number},"value":"v{number}""#));
         conversation.ask(&format!(r#""type":"broadcast","message":"a string of 24 bytes {number:03}""#));
     }
+
     for number in (0..3_000).step_by(19) {
         conversation.ask(&format!(r#""type":"broadcast","message":{number}"#));
         conversation.ask(&format!(r#""type":"add","delta":{}"#, number - 1_000));
     }
+
     conversation.ask(r#""type":"gossip_sync","messages":[1,2,3]"#);
     conversation.ask(r#""type":"txn","txn":[["w","new",1],["r",1,null],["w",2,3]]"#);
     conversation.ask(r#""type":"txn","txn":[["r",1,null],["w",2,"new"],["r",2,null]]"#);
     conversation.ask(r#""type":"read""#);
+
     let printed = assert_same_replies(&[], &conversation, "capacities");
     assert!(printed.contains("128") && printed.contains(r#""code": 11"#), "{printed}");
 }
@@ -330,6 +350,7 @@ fn every_workload_reads_and_adds_alike() {
     // error.
     let is_device = std::env::var_os("RUMORMILL_TWIN").is_some();
     let is_asked = |fields: &&&str| !(is_device && **fields == r#""type":"stats""#);
+
     let workloads = ["broadcast", "g-set", "g-counter", "pn-counter", "kv", "echo", "unique-ids", "txn-rw-register"];
     for workload in workloads {
         let mut conversation = Conversation::of(1);
@@ -341,6 +362,7 @@ fn every_workload_reads_and_adds_alike() {
         conversation.read_state();
         assert_same_bytes(&["--workload", workload], &conversation.lines, workload);
     }
+
     for strategy in ["rumor", "relay"] {
         let mut conversation = Conversation::of(1);
         conversation.ask(r#""type":"broadcast","message":1"#);
@@ -369,6 +391,7 @@ const LINES: u32 = 100_000;
 #[test]
 fn a_hundred_thousand_lines_are_answered_alike() {
     let mut conversation = Conversation::of(2);
+
     for number in 0..LINES {
         let value = number / 16 % 128;
         match number % 16 {
@@ -384,6 +407,7 @@ fn a_hundred_thousand_lines_are_answered_alike() {
             _ => conversation.line(r#"{"src":"n2","dest":"n1","body":{}}"#),
         }
     }
+
     conversation.ask(r#""type":"digest""#);
     let printed = assert_same_replies(&["--workload", "pn-counter"], &conversation, "a long run");
     assert!(!printed.contains(r#""error""#) || !printed.contains("not initialised"), "{}", printed.len());
