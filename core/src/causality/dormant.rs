@@ -81,7 +81,10 @@ mod tests {
     fn dormant_rows_are_skipped() {
         let mut dormant = Dormant::<Heap>::new(300);
         let rest: Vec<usize> = (0..200).filter(|row| row % 67 > 2).collect();
-        rest.iter().for_each(|row| dormant.insert(*row));
+        for row in &rest {
+            dormant.insert(*row);
+        }
+
         let awake = |dormant: &Dormant<Heap>| -> Vec<usize> {
             let first = dormant.next_awake(0);
             std::iter::successors(Some(first), |row| Some(dormant.next_awake(row + 1)))
@@ -92,7 +95,10 @@ mod tests {
             (dormant.count(), awake(&dormant)),
             (rest.len(), (0..210).filter(|row| !rest.contains(row)).collect())
         );
-        rest.iter().chain(&[1, 299]).for_each(|row| dormant.wake(*row));
+
+        for row in rest.iter().chain(&[1, 299]) {
+            dormant.wake(*row);
+        }
         assert_eq!((dormant.count(), awake(&dormant)), (0, (0..210).collect()));
     }
 }

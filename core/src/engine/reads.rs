@@ -263,6 +263,7 @@ mod tests {
     #[test]
     fn stale_reads_are_counted_once() {
         let mut reader = Reader::new();
+
         // Reads of missing keys.
         assert!(!reader.read(1, 100) && !reader.read(1, 100) && !reader.read(2, 100));
         assert_eq!(reader.write(1, 100), Outcome::News);
@@ -271,6 +272,7 @@ mod tests {
         assert_eq!(reader.counts(), (3, 2));
         assert_eq!(reader.write(1, 50), Outcome::Covered);
         assert_eq!(reader.counts(), (3, 2), "each stale read should be counted once");
+
         // Reads of an existing key.
         assert!([200, 210, 220].map(|now| reader.read(1, now)).iter().all(|found| *found));
         assert_eq!(reader.write(1, 100), Outcome::Covered);

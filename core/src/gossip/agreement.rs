@@ -182,16 +182,20 @@ mod tests {
         a.init(NodeIndex(3));
         a.insert(NodeIndex(29));
         a.insert(NodeIndex(16));
+
         let mut b = Agreement::<Small>::uninit(30, 1);
         b.init(NodeIndex(0));
         b.join((0..a.digits()).map(|at| (a.words()[at / 16] >> (4 * (at % 16)) & 15) as u8));
+
         let members =
             |of: &Agreement<Small>| (0..30).filter(|n| of.contains(NodeIndex(*n))).collect::<std::vec::Vec<_>>();
         assert_eq!(members(&b), [0, 3, 16, 29]);
         assert_eq!(b.count(), 4);
         assert!(!b.is_complete());
+
         b.join_all();
         assert!(b.is_complete());
+
         assert!(b.refresh(NodeIndex(0), 2, 0) && b.count() == 1);
         b.join_all();
         assert!(b.refresh(NodeIndex(0), 2, 7) && b.count() == 1, "a view change should reset the agreement");
@@ -245,18 +249,22 @@ mod tests {
         for node in [0, 63, 64, 127, 128] {
             agreement.insert(NodeIndex(node));
         }
+
         let members =
             |of: &Agreement<Heap>| (0..140).filter(|node| of.contains(NodeIndex(*node))).collect::<Vec<u32>>();
         assert_eq!(members(&agreement), [0, 63, 64, 127, 128, 129]);
         assert_eq!((agreement.count(), agreement.words().len(), agreement.digits()), (6, 3, 33));
+
         let mut other = Agreement::<Heap>::uninit(nodes, 1);
         other.init(NodeIndex(5));
         other.join((0..agreement.digits()).map(|at| (agreement.words()[at / 16] >> (4 * (at % 16)) & 15) as u8));
         assert_eq!(members(&other), [0, 5, 63, 64, 127, 128, 129]);
+
         for node in [64, 128] {
             other.remove(NodeIndex(node));
         }
         assert_eq!((members(&other), other.count()), (std::vec![0, 5, 63, 127, 129], 5));
+
         assert!(!other.is_complete());
         other.join_all();
         assert!(other.is_complete() && other.count() == nodes);

@@ -148,6 +148,7 @@ mod tests {
         let mut rng = XorShiftRng::seed_from_u64(2);
         let mut fanout = Fanout::<Small>::uninit(5);
         fanout.init(5, NodeIndex(0));
+
         let mut counts = [[0_u32; 5]; 5];
         for _ in 0..12_000 {
             let mut draw = Draw::default();
@@ -155,6 +156,7 @@ mod tests {
             let second = fanout.draw(&mut draw, 4, &mut rng).unwrap();
             counts[first.at()][second.at()] += 1;
         }
+
         for (first, row) in counts.iter().enumerate().skip(1) {
             for (second, count) in row.iter().enumerate().skip(1) {
                 // 1,000 expected, standard deviation 30.

@@ -398,6 +398,7 @@ mod tests {
     fn the_window_starts_at_64_kib_within_16_kib_to_8_mib() {
         let mut flow = SendWindow::NEW;
         assert_eq!(flow.window(), 65_536);
+
         let grown: std::vec::Vec<usize> = (0..9)
             .map(|_| {
                 let window = flow.window();
@@ -406,6 +407,7 @@ mod tests {
             .collect();
         assert_eq!(grown[..6], [1 << 17, 1 << 18, 1 << 19, 1 << 20, 1 << 21, 1 << 22]);
         assert_eq!(grown[6..], [8_388_608; 3]);
+
         let shrunk: std::vec::Vec<usize> = (0..11)
             .map(|_| {
                 let window = flow.window();

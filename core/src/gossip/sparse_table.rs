@@ -109,11 +109,14 @@ mod tests {
             for peer in [3, 0, 4, 1] {
                 *table.get_mut(NodeIndex(peer)) = u64::from(peer) + 10;
             }
+
             table.forget(NodeIndex(dropped));
+
             let found: Vec<u64> = (0..6).map(|peer| *table.get(NodeIndex(peer))).collect();
             let expected = |peer| if peer == dropped || peer == 2 || peer > 4 { 0 } else { u64::from(peer) + 10 };
             assert_eq!(found, (0..6).map(expected).collect::<Vec<_>>());
             assert_eq!(table.all().count(), if dropped == 2 { 4 } else { 3 });
+
             *table.get_mut(NodeIndex(dropped)) = 7;
             assert_eq!(*table.get(NodeIndex(dropped)), 7);
         }

@@ -303,7 +303,8 @@ mod tests {
         fn every_text_is_encoded_as_it_was_received_and_means_the_same(
             text in "(\u{fdd0}x0{0,2}[0-9]{1,3}m?[si])?(\u{fdd0}b)?([AQgw+/]{4}){0,14}(A|AA|AA==|AB==|AAA=|=|é|12)?",
         ) {
-            let (value, mut buffer) = (Value::Text(&text), Vec::new());
+            let value = Value::Text(&text);
+            let mut buffer = Vec::new();
             let raw = Raw::decode(value, &mut buffer);
             prop_assert_eq!((raw.encoded_len(), raw.hash()), (text.len(), value.hash()));
             prop_assert_eq!(raw.plain().to_bytes(), Raw::from(plain(value)).to_bytes());

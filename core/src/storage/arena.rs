@@ -496,7 +496,8 @@ mod tests {
         ) {
             let mut table = Table::new(owners, bound, longest);
             for (step, (owner, len, short)) in steps.into_iter().enumerate() {
-                let (owner, len) = (owner % owners, if short { len % 9 } else { len.min(longest) });
+                let owner = owner % owners;
+                let len = if short { len % 9 } else { len.min(longest) };
                 let live: usize = table.model.iter().enumerate().filter(|(at, _)| *at != owner)
                     .filter_map(|(_, text)| text.as_ref()).map(String::len).sum();
                 prop_assert_eq!(table.set(owner, &text(step, len)), live + len <= bound);
@@ -526,8 +527,11 @@ mod tests {
     fn only_a_string_of_the_same_length_is_overwritten_in_place() {
         let mut table = Table::new(2, 100, 10);
         assert!(table.set(0, "abc") && table.set(1, "next"));
-        let (span, used) = (table.handles.0[0].unwrap(), table.arena.memory.len());
+        let span = table.handles.0[0].unwrap();
+        let used = table.arena.memory.len();
+
         assert_eq!(["ab", "abcd", "é!"].map(|text| table.arena.overwrite(&span, text)), [false, false, true]);
+
         table.model[0] = Some("é!".into());
         table.check();
         assert_eq!((table.arena.bytes(&span), table.arena.memory.len()), ("é!".as_bytes(), used));

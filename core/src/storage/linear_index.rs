@@ -177,7 +177,8 @@ mod tests {
             steps in prop::collection::vec((0_u32..80, any::<bool>()), 0..200),
         ) {
             let hash = |slot: u32| mix2(1, u64::from(slot) % distinct_hashes);
-            let (mut index, mut model) = (LinearIndex::with_limit(limit), std::collections::BTreeSet::new());
+            let mut index = LinearIndex::with_limit(limit);
+            let mut model = std::collections::BTreeSet::new();
             for (slot, inserts) in steps {
                 if !inserts {
                     index.remove(hash(slot), slot, hash);

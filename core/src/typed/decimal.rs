@@ -205,6 +205,7 @@ mod tests {
         ] {
             assert_eq!(reprinted(text).as_deref(), Ok(printed));
         }
+
         for text in ["", ".", "-", "1e", " 1", "1 ", "1.2.3", "--1", "inf", "nan", "1e99999999999"] {
             assert_eq!(reprinted(text), Err(TypeError::NotANumber), "{text}");
         }

@@ -261,9 +261,13 @@ mod tests {
         fn keys_values_and_members_round_trip(name in bytes(), member in bytes(), database in 0..16_u8, stamp_us: u64) {
             let key = Key::new(database, &name);
             prop_assert_eq!((key.database(), &*key.name().to_bytes()), (database, &name[..]));
-            let (raw, text_form) = (encode_value(&name), encode_value(&name).encode());
+
+            let raw = encode_value(&name);
+            let text_form = encode_value(&name).encode();
             prop_assert_eq!(&*Bytes::of_value(raw.as_value().unwrap_or(Value::Text(&text_form))).to_bytes(), &name[..]);
-            let (generation, text_form) = (GenerationId { stamp_us, writer: 7 }, Name::of(&member));
+
+            let generation = GenerationId { stamp_us, writer: 7 };
+            let text_form = Name::of(&member);
             let text = crate::replicated::raw::encode_full_key(key.as_str(), generation, &text_form);
             let id = EntryId { key: Value::Text(key.as_str()), generation, name: &text_form };
             prop_assert_eq!(EntryId::of_part(&text), Some(id));

@@ -61,6 +61,7 @@ mod tests {
     fn double_overflow_matches_the_standard_library() {
         let bound = String::from_utf8(INFINITE.to_vec()).unwrap();
         let below = format!("{}1", &bound[..308]);
+
         let mut numbers = std::vec::Vec::new();
         for digits in [&*bound, &below, "1", "0", "0.0", "00", "9", "17976931348623157", "17976931348623158", "10000"] {
             for zeros in [0, 1, 5, 300, 308, 309, 310, 400] {
@@ -94,6 +95,7 @@ mod tests {
                 }
             }
         }
+
         let mut infinite = 0;
         for number in numbers {
             let Ok(double) = number.parse::<f64>() else { continue };

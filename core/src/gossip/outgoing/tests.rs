@@ -48,7 +48,8 @@ impl Page for TestPage {
     fn bound(&mut self, _: usize) {}
 
     fn begin(&mut self, row: RowId, from: u64) {
-        (self.chunk, self.begun) = ((row.0, from), false);
+        self.chunk = (row.0, from);
+        self.begun = false;
     }
 
     fn entry(&mut self, superseded: u64, _: &Entry<'_>) -> bool {
@@ -235,24 +236,33 @@ fn a_single_value_is_detected() {
 #[test]
 fn incarnations_that_did_not_fit_come_first_in_the_next_message() {
     let mut sender = Sender::new(5, 0);
-    (1..5).for_each(|node| sender.gossip.record_incarnation(NodeIndex(node), 9, NOW));
+    for node in 1..5 {
+        sender.gossip.record_incarnation(NodeIndex(node), 9, NOW);
+    }
+
     let mut first_rumor = Vec::new();
     for _ in 0..2 {
         sender.send(PEER, true, 1);
         let plan = sender.gossip.plan(&sender.replica, MAX_BYTES, NOW).unwrap();
         let delta = sender.gossip.outgoing(&plan, &sender.replica);
+
+        // Only two incarnations fit into each message.
         let mut nodes = Vec::new();
         let named = delta.incarnations(|node, _| {
             let fits = nodes.len() < 2;
-            nodes.extend(fits.then_some(node.0));
+            if fits {
+                nodes.push(node.0);
+            }
             fits
         });
+
         let listed = delta.digest(|_, _| true);
         let mut page = TestPage { max_entries: 9, chunk: (0, 0), entries: Vec::new(), begun: false };
         let ended = delta.entries(listed, &mut page);
         sender.gossip.record_written(plan, named, ended, 100, &mut sender.replica);
         first_rumor.push(nodes);
     }
+
     assert_eq!(first_rumor, [[2, 3], [4, 2]]);
 }
 
@@ -334,15 +344,13 @@ fn a_full_window_holds_back_entries() {
     for strategy in Strategy::ALL {
         let mut sender = Sender::new(3, 2);
         sender.gossip.use_strategy(strategy, NOW);
+
+        // One message takes the peer's whole window.
         let window = sender.gossip.shared.peers.window(PEER);
-        sender.gossip.shared.peers.record_entries_sent(
-            PEER,
-            Goal { row: OWN_ROW, seq: 1, ord: 0 },
-            window,
-            1,
-            false,
-            NOW,
-        );
+        let last = Goal { row: OWN_ROW, seq: 1, ord: 0 };
+        let is_truncated = false;
+        sender.gossip.shared.peers.record_entries_sent(PEER, last, window, 1, is_truncated, NOW);
+
         sender.send(PEER, true, 1);
         assert_eq!(sender.entries(9).concat(), [], "{strategy:?}");
     }

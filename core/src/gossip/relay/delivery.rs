@@ -408,7 +408,8 @@ mod tests {
         let mut delivery = Delivery { deadline: MS(900), awaited_ord: 1, ..*Delivery::UNKNOWN };
         for (ord, ms) in [(1, 0), (2, 100)] {
             delivery.record_send(MS(ms));
-            (delivery.data_ord, delivery.data_at) = (ord, MS(ms));
+            delivery.data_ord = ord;
+            delivery.data_at = MS(ms);
         }
         delivery
     }
@@ -423,21 +424,31 @@ mod tests {
     fn the_last_eight_send_times_expire_after_an_idle_hour() {
         let sample = |delivery: &mut Delivery, ord, ms| delivery.handle_echo(Ack { ord, held_ms: 0 }, true, MS(ms), 0);
         let mut delivery = *Delivery::UNKNOWN;
-        (1..=9).for_each(|ord| delivery.record_send(MS(100 * ord)));
+        for ord in 1..=9 {
+            delivery.record_send(MS(100 * ord));
+        }
+
+        // The ninth send time has replaced the first. Samples are in microseconds.
         let samples = [1, 2, 9].map(|ord| sample(&mut delivery, ord, 1_000));
         assert_eq!(samples, [None, Some(800_000), Some(100_000)]);
+
+        // The last message was sent at 900 ms.
         let hour = 3_600_000;
         assert_eq!(sample(&mut delivery, 9, 900 + hour), Some(hour * 1_000));
         assert_eq!(sample(&mut delivery, 9, 901 + hour), None);
+
         let mut other = delivery;
         other.record_send(MS(900 + hour));
         assert!(sample(&mut other, 9, 901 + hour).is_some(), "send times should survive a one-hour pause");
+
         delivery.record_send(MS(1_000 + hour));
         let samples = [9, 10].map(|ord| sample(&mut delivery, ord, 1_200 + hour));
         assert_eq!(samples, [None, Some(200_000)]);
+
         // After either side restarts, earlier messages yield no samples.
         delivery.clear_echoes();
         assert_eq!(sample(&mut delivery, 10, 1_200 + hour), None);
+
         delivery.record_send(MS(1_300 + hour));
         delivery.on_new_incarnation();
         assert_eq!(sample(&mut delivery, 11, 1_400 + hour), None);

@@ -50,14 +50,22 @@ fn under_load_rumors_are_batched_into_one_push_per_interval() {
 #[test]
 fn pushes_go_to_all_peers_and_favour_none() {
     for nodes in [4, 6, 8, 24, 25] {
-        let (mut bench, mut counts) = (bench(nodes, &[]), std::vec![0; nodes - 1]);
+        let mut bench = bench(nodes, &[]);
+        let mut counts = std::vec![0; nodes - 1];
+
         for _ in 0..200 * nodes {
             bench.write();
             let pushed = pushes(bench.run(200));
             assert_eq!(pushed.len(), 2);
-            pushed.iter().for_each(|push| counts[push.to as usize - 1] += 1);
-            (1..nodes as u32).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now));
+            for push in &pushed {
+                counts[push.to as usize - 1] += 1;
+            }
+
+            for peer in 1..nodes as u32 {
+                bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now);
+            }
         }
+
         assert!(*counts.iter().max().unwrap() < 2 * counts.iter().min().unwrap(), "{counts:?}");
     }
 }

@@ -26,9 +26,13 @@ fn run<S: crate::replicated::Product>(limits: &Limits, steps: &[(u8, u32)]) -> R
     // The value of a key, or the era in which it was deleted.
     let mut model: BTreeMap<u32, Result<i64, u32>> = BTreeMap::new();
     let mut era = 1;
+
     for (step, (what, number)) in steps.iter().enumerate() {
-        let (text, value) = (key(*number), step as i64);
+        let text = key(*number);
+        let value = step as i64;
         let full = model.len() == limits.keys && !model.contains_key(number);
+
+        // A step writes, deletes, starts an era, or purges the tombstones up to one.
         let done = match what {
             0..5 => replica.write(Value::Text(&text), Value::Int(value)).map(|_| model.insert(*number, Ok(value))),
             5..8 => replica.delete(Value::Text(&text)).map(|_| model.insert(*number, Err(era))),
@@ -45,6 +49,7 @@ fn run<S: crate::replicated::Product>(limits: &Limits, steps: &[(u8, u32)]) -> R
                     freed += 1;
                     true
                 });
+
                 let known = model.len();
                 model.retain(|_, held| held.is_ok() || *held > Err(up_to));
                 prop_assert_eq!((freed, replica.sum()), (known - model.len(), before));
@@ -52,6 +57,7 @@ fn run<S: crate::replicated::Product>(limits: &Limits, steps: &[(u8, u32)]) -> R
             }
         };
         prop_assert_eq!(done.is_err(), full);
+
         let map = &replica.store.map;
         let held = model.iter().filter_map(|(number, held)| Some((key(*number), held.ok()?)));
         let mut shown: Vec<_> = map.iter().map(|(key, value, _)| (std::format!("{key:?}"), value)).collect();
@@ -60,6 +66,7 @@ fn run<S: crate::replicated::Product>(limits: &Limits, steps: &[(u8, u32)]) -> R
             held.map(|(key, value)| (std::format!("{:?}", Value::Text(&key)), Value::Int(value))).collect();
         held.sort_unstable_by(|one, other| one.0.cmp(&other.0));
         prop_assert_eq!(shown, held);
+
         prop_assert_eq!(map.room(), limits.keys - model.len());
         prop_assert_eq!(map.len() + map.tombstones(), model.len());
         for number in 0..24 {

@@ -102,16 +102,19 @@ mod tests {
     fn no_total_is_added_while_uncached_parts_exist() {
         let [a, b, c] = [[3, 0], [1, 0], [2, 0]];
         let mut totals = Totals::<Heap>::new(2);
+
         totals.note(a, None, Some(i64::MAX.into()));
         totals.note(a, None, Some(1));
         totals.note(b, None, Some(5));
         totals.note(b, Some(5), Some(0));
         assert_eq!([a, b, c].map(|name| totals.get(name)), [Known::Sum(1 << 63), Known::Sum(0), Known::Absent]);
+
         totals.note(c, None, Some(7));
         totals.note(b, Some(0), None);
         // The table has space now, but the total would miss the first part.
         totals.note(c, None, Some(8));
         assert_eq!([a, b, c].map(|name| totals.get(name)), [Known::Sum(1 << 63), Known::Unknown, Known::Unknown]);
+
         totals.note(c, Some(7), None);
         totals.note(c, Some(8), None);
         totals.note(c, None, Some(9));

@@ -400,7 +400,8 @@ mod tests {
                 if spaced {
                     line = line.replace(':', ": ").replace(',', " , ");
                 }
-                let (mut predicted, mut scanned) = (Message::new(), Message::new());
+                let mut predicted = Message::new();
+                let mut scanned = Message::new();
                 prop_assert!(parser.decode(line.as_bytes(), &mut predicted).is_ok());
                 prop_assert!(scanned.decode(line.as_bytes()).is_ok());
                 prop_assert_eq!(predicted, scanned);
@@ -418,7 +419,8 @@ mod tests {
                 let field = if field { std::format!(r#","message":{int}"#) } else { std::string::String::new() };
                 let line = std::format!(r#"{{{src}"dest":"n1","body":{{"type":"broadcast"{field}{msg_id}}}}}"#);
                 for _ in 0..3 {
-                    let (mut predicted, mut scanned) = (Message::new(), Message::new());
+                    let mut predicted = Message::new();
+                    let mut scanned = Message::new();
                     prop_assert_eq!(parser.decode(line.as_bytes(), &mut predicted), Ok(()));
                     prop_assert_eq!(scanned.decode(line.as_bytes()), Ok(()));
                     prop_assert_eq!(predicted, scanned);
@@ -441,7 +443,8 @@ mod tests {
                 changed[at.index(line.len())] = byte;
                 // Send the line three times, so that it is learned and then matched by shape.
                 for line in [line.as_bytes(), line.as_bytes(), line.as_bytes(), &changed] {
-                    let (mut predicted, mut scanned) = (Message::new(), Message::new());
+                    let mut predicted = Message::new();
+                    let mut scanned = Message::new();
                     let outcome = parser.decode(line, &mut predicted);
                     prop_assert_eq!(outcome, scanned.decode(line));
                     if outcome.is_ok() {

@@ -13,6 +13,9 @@ use crate::header::{Probe, ProbeKind};
 use crate::id::Value;
 use crate::storage::{INCARNATION_MAX, Limits, Storage as _, Tiny};
 
+const WITH_RELAY_FIELDS: bool = true;
+const WITHOUT_RELAY_FIELDS: bool = false;
+
 /// Node, epoch and number of each row or incarnation.
 type Numbers = Vec<(String, u64, u64)>;
 /// Chunks to encode: node, epoch, starting dot, and entries as (superseded dots before the entry, integer).
@@ -56,6 +59,7 @@ impl Owned {
                 reached: words.as_ref().map_or(Holders::Sender, |words| digits(words)),
             }
         });
+
         Header {
             floor_us: self.floor_us,
             gc_round,
@@ -88,24 +92,35 @@ impl Owned {
         let mut message: Vec<u8> = Vec::new();
         let mut sink = Growing(&mut message);
         let mut out = Out::new(&mut sink);
-        let size_limit = SizeLimit::<F>::new(limit, limits, true);
+        let size_limit = SizeLimit::<F>::new(limit, limits, WITH_RELAY_FIELDS);
         let mut writer = Writer::new(&mut out, size_limit, b"{\"src\": \"n1\", \"dest\": \"", "n2", kind);
+
         writer.header(&self.header(), self.relay());
         let mut list = writer.incarnations();
-        self.incarnations.iter().for_each(|(node, _, incarnation)| assert!(list.incarnation(node, *incarnation)));
+        for (node, _, incarnation) in &self.incarnations {
+            assert!(list.incarnation(node, *incarnation));
+        }
         list.end();
+
         let mut list = writer.digest();
-        self.digest.iter().for_each(|(node, epoch, frontier)| assert!(list.row(Name::full(node, *epoch), *frontier)));
+        for (node, epoch, frontier) in &self.digest {
+            assert!(list.row(Name::full(node, *epoch), *frontier));
+        }
         list.end();
+
         if self.control.is_some_and(|control| control.random) {
             writer.random();
         }
+
         let mut data = writer.data();
         for (node, epoch, from, entries) in &self.data {
             data.begin(Name::full(node, *epoch), *from);
-            entries.iter().for_each(|(skip, int)| assert!(data.entry(*skip, &Entry::bare(Arg::Int(*int)))));
+            for (skip, int) in entries {
+                assert!(data.entry(*skip, &Entry::bare(Arg::Int(*int))));
+            }
             assert_eq!(data.end(), !entries.is_empty());
         }
+
         writer.finish(&self.header());
         out.finish().unwrap();
         message
@@ -155,19 +170,25 @@ fn messages() -> impl Strategy<Value = Owned> {
         prop::option::of(some_u32()),
         any::<(bool, bool)>(),
     );
+
     let holders = prop::option::of(prop::option::of(prop::collection::vec(any::<u64>(), 1..4)));
     let refuses = prop::sample::select(&[Refuses::Nothing, Refuses::Something, Refuses::Row]);
     let state = (prop::option::of(any::<(u64, u64)>()), prop::option::of((any::<u64>(), holders)), refuses);
+
     let reached = prop::option::of(prop::collection::vec(any::<u64>(), 1));
     let deletion = (prop_oneof![Just(0), any::<u64>()], prop::option::of((some_u32(), incarnation(), reached)));
+
     let want = prop::sample::select(&[Want::Nothing, Want::Reply, Want::Gap]);
     let closing = (any::<bool>(), want, prop::option::of(0..=i64::MAX));
+
     let entries = prop::collection::vec((0_u64..1 << 40, any::<i64>()), 0..4);
     let data = prop::collection::vec((id(), 0..=INCARNATION_MAX, 0_u64..1 << 60, entries), 0..3);
     let lists = (numbers(INCARNATION_MAX), numbers(1 << 61), data);
+
     let probe = (1_u64..=7, some_u32()).prop_map(|(code, id)| Probe { kind: ProbeKind::of(code).unwrap(), id });
     let level = (1..=u8::MAX, 0_u64..1 << 50, prop::option::of(probe));
     let level = prop::option::of(level.prop_map(|(level, wall_ms, probe)| LevelHeader { level, wall_ms, probe }));
+
     let all = ((incarnation(), level), control, state, deletion, closing, lists);
     all.prop_map(|(sender, (ord, echoed, relay, turn, flush_ms, (stable, random)), state, deletion, closing, lists)| {
         Owned {
@@ -208,12 +229,15 @@ proptest! {
     fn messages_round_trip(owned in messages(), tick: bool) {
         let kind = if tick { Kind::Replicate } else { Kind::Gossip };
         let line = owned.write::<Json>(1 << 20, &Tiny::LIMITS, kind);
+
         let mut message = Message::new();
         prop_assert_eq!(message.decode(line.trim_ascii_end()), Ok(()), "{}", String::from_utf8_lossy(&line));
         prop_assert_eq!(message.kind, Some(kind));
+
         let received = decode(&message);
         prop_assert_eq!(received.header, owned.header());
         prop_assert_eq!(received.relay, owned.relay());
+
         let rows = |list: &Numbers| -> Vec<(String, u64)> {
             list.iter().map(|(node, epoch, number)| (row_name(node, *epoch), *number)).collect()
         };
@@ -225,6 +249,7 @@ proptest! {
         let digest: Vec<(String, u64)> =
             received.lists.digest().map(|(name, frontier)| (text(text_form(name)), frontier)).collect();
         prop_assert_eq!(digest, rows(&owned.digest));
+
         prop_assert_eq!(chunks(&received), entries(&owned.data));
     }
 
@@ -233,14 +258,17 @@ proptest! {
         // A real node always sends both fields.
         owned.sum.get_or_insert((1, 2));
         owned.agree.get_or_insert((3, None));
+
         let kind = if tick { Kind::Replicate } else { Kind::Gossip };
         let line = owned.write::<Json>(1 << 20, &Tiny::LIMITS, kind);
         let mut message = Message::new();
         prop_assert_eq!(message.decode(line.trim_ascii_end()), Ok(()));
         let line = decode(&message);
+
         let compact = owned.write::<Compact>(1 << 20, &Tiny::LIMITS, kind);
         let Some((read, compact)) = Compact::decode(&compact) else { panic!("{:x?}", compact) };
         prop_assert_eq!(read, kind);
+
         let header = Header { number: line.header.number.filter(|number| *number < 1 << 60), ..line.header };
         prop_assert_eq!((&compact.header, compact.relay), (&header, line.relay));
         prop_assert_eq!(lists(&compact), lists(&line));
@@ -322,24 +350,27 @@ fn longest(limits: &Limits) -> Owned {
 #[test]
 fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
     let limits = Tiny::LIMITS;
-    let (id, text) = ("i".repeat(limits.id_bytes), "t".repeat(limits.text_bytes));
+    let id = "i".repeat(limits.id_bytes);
+    let text = "t".repeat(limits.text_bytes);
     let written = Arg::Int(99_999_999_999_999_999);
     let write = Entry::new(Tag(b'w'), &[Arg::Text(&text), Arg::Text(&text), written]).unwrap();
     let row = Arg::Row { node: &id, incarnation: INCARNATION_MAX };
     let cell = Entry::new(Tag(b'p'), &[row, Arg::Int(i64::MAX)]).unwrap();
     let longest = longest(&limits);
+
     for entry in [write, cell] {
         let mut line: Vec<u8> = Vec::new();
         let mut sink = Growing(&mut line);
         let mut out = Out::new(&mut sink);
         let min = size::min_bytes(&limits) + size::control(&limits);
         let head = std::format!("{{\"src\": \"{id}\", \"dest\": \"");
-        let size_limit = SizeLimit::<Json>::new(min, &limits, true);
+        let size_limit = SizeLimit::<Json>::new(min, &limits, WITH_RELAY_FIELDS);
         let mut writer = Writer::new(&mut out, size_limit, head.as_bytes(), &id, Kind::Replicate);
         for name in ["p_counters", "n_counters"] {
             let end = writer.end_of_vectors();
             writer.vector(name, end).end();
         }
+
         writer.header(&longest.header(), longest.relay());
         let mut list = writer.digest();
         assert!(list.row(Name::full(&id, INCARNATION_MAX), 1 << 62), "a row should fit");
@@ -348,8 +379,10 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
         data.begin(Name::full(&id, INCARNATION_MAX), 1 << 62);
         assert!(data.entry(0, &entry), "the entry should fit: {entry:?}");
         assert!(data.end());
+
         writer.finish(&longest.header());
         let len = out.finish().unwrap();
+
         assert!(len <= min, "{len} > {min}");
         assert!(Message::new().decode(line.trim_ascii_end()).is_ok());
     }
@@ -364,14 +397,16 @@ fn oversized_entry_is_sent_alone() {
         let mut line: Vec<u8> = Vec::new();
         let mut sink = Growing(&mut line);
         let mut out = Out::new(&mut sink);
-        let mut writer =
-            Writer::new(&mut out, SizeLimit::<Json>::new(1 << 10, &limits, false), b"", "n1", Kind::Gossip);
+        let size_limit = SizeLimit::<Json>::new(1 << 10, &limits, WITHOUT_RELAY_FIELDS);
+        let mut writer = Writer::new(&mut out, size_limit, b"", "n1", Kind::Gossip);
+
         let mut data = writer.data();
         data.bound(text.len() + 8);
         data.begin(Name::full("n2", 0), 0);
         assert!(data.entry(0, first));
         assert_eq!(data.entry(0, &Entry::bare(Arg::Int(2))), another_fits);
         assert!(!data.entry(0, &long) && data.end());
+
         writer.finish(&Header::default());
     }
 }
@@ -385,6 +420,7 @@ fn member_list_is_omitted_if_too_long_but_all_always_fits() {
     for (until, listed) in [(fits, true), (fits - 2, false)] {
         assert_eq!(owned.header_len(until) == all, listed, "{until}");
     }
+
     owned.agree = Some((7, Some(None)));
     assert_eq!(owned.header_len(0), owned.header_len(usize::MAX));
 }
@@ -393,7 +429,9 @@ fn member_list_is_omitted_if_too_long_but_all_always_fits() {
 fn gc_fields_are_omitted_if_they_do_not_fit() {
     let mut owned = longest(&Tiny::LIMITS);
     let min = owned.header_len(usize::MAX);
-    (owned.floor_us, owned.cut) = (u64::MAX, Some((u32::MAX, 0, Some(std::vec![5]))));
+    owned.floor_us = u64::MAX;
+    owned.cut = Some((u32::MAX, 0, Some(std::vec![5])));
+
     let all = min + size::FLOOR_FIELD + size::CUT_FIELD + 8;
     // This test's epoch is 15 digits shorter than the maximum.
     let written = all - 15;
@@ -407,7 +445,9 @@ fn truncation_sizes_are_stable() {
     let limits = Limits { id_bytes: 10, text_bytes: 100, ..Tiny::LIMITS };
     assert_eq!((size::REST, size::TAIL, size::LATE, size::CHUNK, size::SKIP), (216, 56, 48, 16, 24));
     assert_eq!((size::EMPTY_OLD, size::FRAMING_INCARNATION, size::FRAMING_ROW), (16, 8, 4));
-    let (row, entry) = (size::digest_row(&limits), size::largest_entry(&limits));
+
+    let row = size::digest_row(&limits);
+    let entry = size::largest_entry(&limits);
     assert_eq!((row, entry), (53, 10 + 16 + 3 + 36 + 232));
     assert_eq!(size::min_bytes(&limits), 297 + 16 + 20 + row + entry);
     assert_eq!(size::control(&limits), 145 + 16 + 10);
@@ -423,6 +463,7 @@ fn a_missing_incarnation_is_foreign_and_a_bad_one_unreadable() {
         assert_eq!(matches!(inbound, Inbound::Ours(_)), readable, "{inc}");
         assert_eq!(matches!(inbound, Inbound::Unreadable), !readable, "{inc}");
     }
+
     for (body, kind) in [
         (r#""type":"gossip","value":1"#, "value"),
         (r#""type":"gossip","value":null"#, "nothing"),
@@ -450,9 +491,12 @@ fn digest_search_restarts_only_if_allowed() {
     let mut message = Message::new();
     message.decode(line).unwrap();
     let received = decode(&message);
+
     let mut search = received.lists.search();
     let names = ["a@1", "c@1", "d@1"].map(|name| RowName::Text(Str::literal(name)));
     assert_eq!(names.map(|name| search.find(name, || panic!("the search should not restart"))), [1, 3, 4]);
+
+    // A name before the current position is found only after a restart. A missing name has the frontier 0.
     let mut find = |name, again| search.find(RowName::Text(Str::literal(name)), || again);
     assert_eq!((find("b@1", false), find("b@1", true)), (0, 2));
     assert_eq!((find("e@1", true), find("a@1", true)), (0, 1));

@@ -143,8 +143,10 @@ fn other_entries_are_acknowledged_within_an_interval() {
     for (from, relay, flush_ms) in [(4, 4, Some(T as u32)), (0, 0, None)] {
         let mut bench = bench(5, 2, &[]);
         let observed = next_with(&bench, from, |control| {
-            (control.relay, control.flush_ms) = (Some(NodeIndex(relay)), flush_ms);
+            control.relay = Some(NodeIndex(relay));
+            control.flush_ms = flush_ms;
         });
+
         assert!(bench.receive(observed.entries(true)).is_empty());
         assert_eq!(times(&to(&bench.run(A), from))[0], T, "{from}");
     }

@@ -161,15 +161,13 @@ fn no_entries_are_sent_while_the_window_is_full() {
     for (off, full) in [(&[][..], false), (&[Rule::Window][..], true)] {
         let mut bench = bench(5, 2, off);
         bench.write();
+
+        // One message takes the peer's whole window.
         let window = bench.shared.peers.window(NodeIndex(4));
-        bench.shared.peers.record_entries_sent(
-            NodeIndex(4),
-            Goal { row: RowId(2), seq: 1, ord: 0 },
-            window,
-            1,
-            false,
-            bench.now,
-        );
+        let last = Goal { row: RowId(2), seq: 1, ord: 0 };
+        let is_truncated = false;
+        bench.shared.peers.record_entries_sent(NodeIndex(4), last, window, 1, is_truncated, bench.now);
+
         let question = Observed { want: Want::Gap, ..next(&bench, 4) };
         assert_eq!(to(&bench.receive(question), 4)[0].full, full, "{off:?}");
     }

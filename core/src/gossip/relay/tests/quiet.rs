@@ -163,8 +163,11 @@ fn a_gap_in_unknown_rows_is_requested_again() {
 fn a_rotating_flush_is_acknowledged_to_the_next_relay() {
     let mut bench = bench_without_pulls(4, 3, &[]);
     let last = next_with(&bench, 0, |control| {
-        (control.turn, control.relay, control.flush_ms) = (1, Some(NodeIndex(1)), Some(T as u32));
+        control.turn = 1;
+        control.relay = Some(NodeIndex(1));
+        control.flush_ms = Some(T as u32);
     });
+
     bench.receive(last.entries(true));
     let acknowledged = asking(&bench.run(A), Want::Nothing);
     assert_eq!((receivers(&acknowledged), times(&acknowledged)), (std::vec![1], std::vec![A]));
@@ -175,14 +178,18 @@ fn a_change_resets_the_backoff_of_random_digests() {
     let mut bench = bench(4, 0, &[]);
     bench.write();
     run_with(&mut bench, &[2, 3], 40_000);
+
+    // After 40 s without a change, the backoff exceeds the 4 s that are observed.
     let is_random = |message: &Message| message.control.unwrap().random;
     let rare = run_with(&mut bench, &[2, 3], 4_000).iter().filter(|message| is_random(message)).count();
     assert_eq!(rare, 0);
+
     bench.write();
     let soon = run_with(&mut bench, &[2, 3], 1_900);
     assert!(soon.iter().any(is_random));
     let next = run_with(&mut bench, &[2, 3], 3_000);
     assert!(next.iter().any(is_random), "the change should reset the backoff");
+
     let last = next.iter().rfind(|message| is_random(message)).unwrap().to;
     let question = Observed { want: Want::Reply, ..self::next(&bench, last).same_state(true) };
     bench.run(200);

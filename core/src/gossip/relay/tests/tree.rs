@@ -112,11 +112,13 @@ fn an_overdue_relay_gets_one_uplink_per_interval() {
         measure(&mut bench, 0, 200);
         let down = flush(&bench, 0);
         bench.receive(down);
+
         let mut uplinks = Vec::new();
         for _ in 0..97 {
             bench.write();
             uplinks.extend(asking(&bench.run(10), Want::Nothing));
         }
+
         if off.is_empty() {
             assert_eq!(times(&uplinks), [T - 233, T + 43, T + 43 + T]);
         }
@@ -130,11 +132,13 @@ fn uplinks_without_an_rtt_are_limited_until_an_echo() {
         let mut bench = bench(3, 2, off);
         let down = flush(&bench, 0);
         bench.receive(down);
+
         let mut uplinks = Vec::new();
         for _ in 0..80 {
             bench.write();
             uplinks.extend(asking(&bench.run(10), Want::Nothing));
         }
+
         if off.is_empty() {
             // An RTT of 300 ms and a deviation of 18.75 ms are assumed.
             assert_eq!(times(&uplinks)[0], 114);
@@ -165,16 +169,19 @@ fn the_echo_of_any_recent_uplink_yields_an_rtt_sample() {
         let mut bench = bench(3, 2, &[]);
         let down = flush(&bench, 0);
         bench.receive(down);
+
         for _ in 0..46 {
             bench.write();
             bench.run(10);
         }
         let sent = bench.policy.delivery(NodeIndex(0)).sent_ord;
+
         let down = next_with(&bench, 0, |control| {
             control.flush_ms = Some(T as u32);
             control.echoed = Some(Ack { ord: echoed, held_ms: 0 });
         });
         bench.receive(down);
+
         assert_eq!(bench.policy.path(NodeIndex(0)).is_measured(), echoed <= sent, "echoed {echoed}, sent {sent}");
     }
 }
@@ -391,9 +398,13 @@ fn the_next_relay_forwards_uplinks_that_overtake_the_flush() {
         let mut bench = bench(3, 1, &[]);
         bench.change(0, Some(0), Lane::Push);
         bench.shows(0, 0, 1);
+
         let rotated = next_with(&bench, 0, |control| {
-            (control.turn, control.relay, control.flush_ms) = (1, Some(NodeIndex(1)), flush_ms);
+            control.turn = 1;
+            control.relay = Some(NodeIndex(1));
+            control.flush_ms = flush_ms;
         });
+
         let mut sent = bench.receive(rotated);
         sent.extend(bench.run(T));
         assert_eq!(receivers(&to(&sent, 2)), forwarded_to);

@@ -170,11 +170,13 @@ fn a_root_probes_suspects_in_turn_with_backoff() {
         let mut bench = bench(3, 0, off);
         bench.write();
         bench.run(A + 2 * RTO);
+
         let soon = asking(&bench.run(1_000), Want::Reply);
         assert_eq!(!soon.is_empty(), probes, "{off:?}");
         if probes {
             assert!((2..=5).contains(&soon.len()), "{soon:?}");
             assert!(soon.windows(2).all(|pair| pair[0].to != pair[1].to), "{soon:?}");
+
             bench.run(100_000);
             let late = pauses(&asking(&bench.run(300_000), Want::Reply));
             assert!(late.iter().all(|pause| (22_500..=37_500).contains(pause)), "{late:?}");
@@ -222,19 +224,23 @@ fn a_node_that_suspects_a_needed_peer_sends_random_digests() {
     for (off, digests) in [(&[][..], true), (&[Rule::RandomDigests][..], false)] {
         let mut bench = bench_without_pulls(4, 0, off);
         bench.write();
+
         // The answers of the others shorten the RTO, so the suspicion starts earlier than it would without them.
         while !bench.policy.delivery(NodeIndex(1)).suspected {
             assert!(bench.ms() <= A + 2 * RTO);
             run_with(&mut bench, &[2, 3], 10);
         }
         let suspected_after = bench.ms() - 10;
+
         let written = run_with(&mut bench, &[2, 3], 60_000);
         let random: Vec<_> = written.iter().filter(|message| message.control.unwrap().random).copied().collect();
         assert_eq!(!random.is_empty(), digests, "{off:?}");
+
         if digests {
             let first = random[0].at_ms - suspected_after;
             assert!((1_125..=1_885).contains(&first), "{first}");
             assert!(random.iter().all(|message| message.to != 1), "no random digest should go to the suspect");
+
             let pauses = pauses(&random);
             assert!(pauses.len() >= 5, "{pauses:?}");
             for (pause, expected) in pauses.iter().zip([1_500, 2_250, 3_375, 5_062, 7_593]) {
@@ -338,8 +344,11 @@ fn a_lone_suspect_is_probed_every_500_ms_then_backs_off() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(A + 2 * RTO);
+
     let soon = pauses(&asking(&bench.run(1_200), Want::Reply));
     assert!(soon.iter().all(|pause| (375..=800).contains(pause)), "{soon:?}");
+
+    // The pause before the next probe, after this long without a change or a new suspicion.
     let mut pause_ms = |quiet_ms: u64| {
         bench.policy.quiet.last_change = bench.now;
         bench.policy.watch.last_suspicion = bench.now;
@@ -348,6 +357,8 @@ fn a_lone_suspect_is_probed_every_500_ms_then_backs_off() {
         bench.policy.poll_suspects(&mut bench.shared, now);
         bench.policy.watch.probe_at.ms_since(now)
     };
+
+    // Each range is the expected pause with a jitter of a quarter.
     for _ in 0..20 {
         assert!((375..=625).contains(&pause_ms(500)));
         assert!((3_750..=6_250).contains(&pause_ms(10_000)));

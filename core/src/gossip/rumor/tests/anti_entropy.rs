@@ -68,6 +68,7 @@ fn exchanges_are_left_out_only_under_load_and_until_a_push_shows_a_missed_change
         // As in a cluster of 200, which does not fit into the storage of these tests.
         bench.policy.exchanges_to_skip = 3;
         bench.receive(Observed { want, ..message(2).behind(is_behind) });
+
         let mut asked = Vec::new();
         for _ in 0..20 {
             if writes {
@@ -76,6 +77,7 @@ fn exchanges_are_left_out_only_under_load_and_until_a_push_shows_a_missed_change
             asked.extend(questions(bench.run(100)));
             hear_all(&mut bench);
         }
+
         assert_eq!(asked.is_empty(), is_skipped, "{writes}, {is_behind}, {want:?}");
     }
 }
@@ -90,11 +92,13 @@ fn each_sign_of_a_missed_change_ends_the_patience() {
         |bench| bench.change(2, Some(2), Lane::Tick),
         Bench::write,
     ];
+
     for (at, sign) in signs.iter().enumerate() {
         let mut bench = bench(25, &[]);
         bench.start();
         bench.change(1, Some(1), Lane::Push);
         assert_eq!(questions(bench.run(1_300)).len(), 0);
+
         sign(&mut bench);
         assert!(questions(bench.run(1_050)).iter().any(|poll| poll.lane == Some(Lane::Push)), "sign {at}");
     }
@@ -150,8 +154,11 @@ fn agreeing_peers_are_polled_only_when_all_others_are_distant() {
         for peer in [1, 2, 4] {
             bench.receive(message(peer).same_state(true));
         }
+
+        // Only peer 3 is not known to agree.
         let mut asked = questions(bench.run(2_000));
         assert!(!asked.is_empty() && asked.iter().all(|question| question.to == 3), "{asked:?}");
+
         asked.clear();
         for _ in 0..20 {
             if answers {
@@ -159,6 +166,7 @@ fn agreeing_peers_are_polled_only_when_all_others_are_distant() {
             }
             asked.extend(questions(bench.run(500)));
         }
+
         // A peer that agrees may know that the cluster has converged.
         let others = asked.iter().filter(|question| question.to != 3).count();
         assert_eq!(others == 0, answers, "{asked:?}");

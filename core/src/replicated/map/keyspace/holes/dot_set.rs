@@ -224,7 +224,9 @@ mod tests {
                 0..900,
             ),
         ) {
-            let (mut set, mut model, mut is_exact) = (DotSet::new(max_bytes), BTreeSet::new(), true);
+            let mut set = DotSet::new(max_bytes);
+            let mut model = BTreeSet::new();
+            let mut is_exact = true;
             let dots = |it: Range| (it.after + 1..=it.last).map(move |seq| (it.row.0, seq));
             for (kind, row, after, len) in steps {
                 let range = Range { row: RowId(row), after, last: after + len };

@@ -259,7 +259,9 @@ mod tests {
 
     #[test]
     fn the_lists_match_a_btree_and_stay_dense_while_they_grow_and_shrink() {
-        let (mut lists, mut model) = (Ordered::default(), BTreeSet::<(u32, u64, u32)>::new());
+        let mut lists = Ordered::default();
+        let mut model = BTreeSet::<(u32, u64, u32)>::new();
+
         for step in 0..30_000 {
             let random = mix(step);
             let number = [step, (1 << 32) - 500 + (random >> 8) % 1_000, u64::MAX - step][random as usize % 3];
@@ -267,7 +269,11 @@ mod tests {
             let next = model.range(item..).next().copied();
             let expected = model.range(item..).take(3).filter(|it| it.0 == item.0).map(|it| (it.1, it.2));
             assert!(lists.items_from(item.0, item.1, item.2).take(3).eq(expected), "step {step}");
-            if step < 15_000 && model.insert(item) {
+
+            // The lists grow in the first half of the steps, and shrink in the second.
+            let is_inserted = step < 15_000 && !model.contains(&item);
+            if is_inserted {
+                model.insert(item);
                 lists.insert(item.0, item.1, item.2);
             } else if let Some(next) =
                 model.iter().nth(random as usize % 97).copied().filter(|_| step % 2 == 0).or(next)
@@ -275,6 +281,7 @@ mod tests {
                 model.remove(&next);
                 lists.remove(next.0, next.1, next.2);
             }
+
             let chunks: usize = lists.sections.iter().map(|section| section.chunks.len()).sum();
             assert!(chunks <= 8 + model.len() / STEP, "{chunks} chunks for {} items", model.len());
         }

@@ -45,6 +45,7 @@ fn sent(replica @ Replica { store, causality, .. }: &Replica<Heap>) -> Vec<(u32,
         let positions = core::iter::successors(store.map.seek(row, 0), |at| store.map.next(*at));
         all.extend(positions.map(|at| (row.0, store.map.seq(at), format!("{:?}", store.map.entry(at, causality)))));
     }
+
     let mut walked = Vec::new();
     for row in ROWS {
         let mut entries = replica.entries(Range { row, after: 0, last: u64::MAX });
@@ -53,6 +54,7 @@ fn sent(replica @ Replica { store, causality, .. }: &Replica<Heap>) -> Vec<(u32,
         }
     }
     assert_eq!(walked, all, "`entries` should return the same entries as `seek` and `next`");
+
     assert!(all.is_sorted_by_key(|(row, seq, _)| (*row, *seq)));
     all.sort();
     all
@@ -77,6 +79,8 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
             let dot = Dot { row: ROWS[0], seq };
             merge(&mut replicas[replica], dot, &encode_full_key(key, ID, b""), Some(Value::Int(1)), ID.stamp_us);
         }
+
+        // The first 2,500 steps mostly merge entries, and the others only move or free them.
         for step in 0..4_000 {
             let random = |which| mix2(mix2(seed, step), which);
             let (key, names) = [(keys[0], 5), (keys[1], 600), (keys[1], 600), (keys[2], 90)][random(0) as usize % 4];
@@ -84,9 +88,11 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
             let key = if random(3) % 8 == 0 { name } else { encode_full_key(key, ID, name.as_bytes()) };
             // Some dots are used twice, and some entries are older than the stored ones.
             let dot = Dot { row: ROWS[random(4) as usize % 2], seq: 10 + step - random(5) % 3 };
-            let (text, stamp_us) = (value(random(6)), 900 + step - random(7) % 200);
+            let text = value(random(6));
+            let stamp_us = 900 + step - random(7) % 200;
             let value =
                 [None, Some(Value::Int(random(8).cast_signed())), Some(Value::Text(&text)), Some(Value::Text(&text))];
+
             for replica in &mut replicas {
                 let found = replica.store.map.find(Value::Text(&key));
                 match found.filter(|_| random(9) % 8 < if step < 2_500 { 1 } else { 8 }) {
@@ -96,6 +102,7 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
                     None => {}
                 }
             }
+
             let [opaque, packed, _] = replicas.each_ref().map(|it| &it.store.map);
             let summary = |map: &LwwMap<Heap>| (map.fingerprint(), map.used(), map.room(), map.tombstones(), map.len());
             assert_eq!(summary(opaque), summary(packed), "seed {seed}, step {step}");
@@ -105,12 +112,15 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
                 assert!(replicas.iter().all(|it| it.store.map.stored().count() == opaque.stored().count()));
             }
         }
+
         // Switching to level 2 gives the state that merging at level 2 has given.
         let [_, switched, packed] = &mut replicas;
         switched.store.map.enable_level_2(&LIMITS);
         switched.store.map.recompute_fingerprint(&switched.causality);
         let summary = |map: &LwwMap<Heap>| (map.fingerprint(), map.used(), map.live_use(), map.stored_entries());
         assert_eq!(summary(&switched.store.map), summary(&packed.store.map), "seed {seed}");
+
+        // Freeing all entries leaves nothing behind.
         while let Some(at) = ROWS.into_iter().find_map(|row| packed.store.map.seek(row, 0)) {
             packed.store.map.free_dead(&packed.causality, at.slot);
         }
@@ -124,13 +134,18 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
 fn a_hidden_generation_is_freed_head_first_and_keeps_its_tombstones() {
     let mut replica = replica(2);
     let dot = |seq| Dot { row: ROWS[0], seq };
+
+    // Every other member is a tombstone.
     for member in 1..=1_000 {
         let key = encode_full_key("set", ID, format!("s{member}").as_bytes());
         merge(&mut replica, dot(member), &key, (member % 2 == 0).then_some(Value::Text("")), 2_000);
     }
     assert_eq!(replica.store.map.queued(Stage::Waiting), 500);
+
     merge(&mut replica, dot(2_000), &encode_full_key("set", ID, b""), Some(Value::Text("s")), ID.stamp_us);
     assert_eq!((replica.store.map.hidden(), replica.store.map.typed_keys(0)), (0, 1));
+
+    // A later head hides the generation.
     merge(
         &mut replica,
         dot(2_001),
@@ -138,13 +153,16 @@ fn a_hidden_generation_is_freed_head_first_and_keeps_its_tombstones() {
         Some(Value::Text("\u{fdd0}x0s")),
         ID.stamp_us + 1,
     );
-    let (map, mut freed) = (&mut replica.store.map, Vec::new());
+    let map = &mut replica.store.map;
     assert_eq!((map.queued(Stage::Hidden), map.typed_keys(0), map.live_use()[1].unwrap().0), (501, 0, 0));
+
+    let mut freed = Vec::new();
     while let Some((at, _)) = map.first_queued(Stage::Hidden) {
         freed.push(map.dot(at).unwrap().seq);
         map.free_dead(&replica.causality, at);
     }
     assert_eq!((freed[0], freed.len(), map.tombstones()), (2_001, 501, 500));
+
     for member in (1..1_000).step_by(2) {
         let (at, _) = map.oldest_tombstone().unwrap();
         assert_eq!(map.dot(at), Some(dot(member)));
@@ -165,6 +183,7 @@ fn a_refreshed_cursor_finds_its_entry_after_any_change() {
     let keys: Vec<_> = parts.chain(["a".into(), "b".into()]).collect();
     let ids = keys.iter().map(|key| replica.store.map.entry_id(Value::Text(key)));
     let mut cursors: Vec<_> = ids.map(|id| (id, replica.store.map.locate(&id))).collect();
+
     for step in 1..600 {
         let key = &keys[mix2(step, 0) as usize % keys.len()];
         if let Some(at) = replica.store.map.find(Value::Text(key)).filter(|_| step % 2 == 0) {
@@ -173,6 +192,7 @@ fn a_refreshed_cursor_finds_its_entry_after_any_change() {
             let dot = Dot { row: ROWS[0], seq: step };
             merge(&mut replica, dot, key, Some(Value::Text(&value(mix2(step, 1)))), ID.stamp_us + step);
         }
+
         let map = &replica.store.map;
         for (id, cursor) in &mut cursors {
             map.refresh(id, cursor);
