@@ -211,7 +211,9 @@ mod tests {
     #[test]
     fn a_member_counts_once() {
         let mut agreement = of_three();
-        (0..5).for_each(|_| agreement.insert(NodeIndex(1)));
+        for _ in 0..5 {
+            agreement.insert(NodeIndex(1));
+        }
         assert_eq!((agreement.count(), agreement.is_complete()), (2, false));
         agreement.insert(NodeIndex(2));
         assert!(agreement.is_complete());
@@ -221,7 +223,9 @@ mod tests {
     fn removing_a_member_is_idempotent() {
         let mut agreement = of_three();
         agreement.join_all();
-        (0..2).for_each(|_| agreement.remove(NodeIndex(1)));
+        for _ in 0..2 {
+            agreement.remove(NodeIndex(1));
+        }
         assert_eq!((agreement.count(), agreement.contains(NodeIndex(1))), (2, false));
     }
 

@@ -268,18 +268,23 @@ mod tests {
     const MS: fn(u64) -> Instant = Instant::from_millis;
     const WINDOW: usize = INITIAL_WINDOW_BYTES as usize;
 
+    /// Records one message that ends with [`LAST`] and is not truncated.
+    fn send(flow: &mut SendWindow, bytes: usize, at_ms: u64) {
+        flow.record_sent(LAST, bytes, 1, false, MS(at_ms));
+    }
+
     #[test]
     fn the_window_grows_only_after_fast_delivery() {
         let mut flow = SendWindow::NEW;
-        flow.record_sent(LAST, WINDOW, 1, false, MS(0));
+        send(&mut flow, WINDOW, 0);
         assert!(!flow.may_send(MS(100)), "a full window should block sending");
         flow.record_arrival(MS(100));
         assert!(flow.may_send(MS(100)));
         assert_eq!(flow.window(), 2 * WINDOW);
-        flow.record_sent(LAST, 2 * WINDOW, 1, false, MS(100));
+        send(&mut flow, 2 * WINDOW, 100);
         flow.record_arrival(MS(1_100));
         assert_eq!(flow.window(), 2 * WINDOW);
-        flow.record_sent(LAST, 2 * WINDOW, 1, false, MS(1_100));
+        send(&mut flow, 2 * WINDOW, 1_100);
         flow.record_arrival(MS(4_000));
         assert_eq!(flow.window(), WINDOW);
     }
@@ -289,18 +294,20 @@ mod tests {
         let mut flow = SendWindow::NEW;
         for ms in 0..10 {
             assert!(flow.may_send(MS(ms)));
-            flow.record_sent(LAST, 100, 1, false, MS(ms));
+            send(&mut flow, 100, ms);
         }
         flow.record_arrival(MS(20));
         assert_eq!(flow.window(), WINDOW);
-        (0..16).for_each(|ms| flow.record_sent(LAST, 1, 1, false, MS(ms)));
+        for ms in 0..16 {
+            send(&mut flow, 1, ms);
+        }
         assert!(!flow.may_send(MS(16)), "the limit on messages in flight should block sending");
     }
 
     #[test]
     fn small_sends_do_not_extend_the_timeout() {
         let mut flow = SendWindow::NEW;
-        flow.record_sent(LAST, WINDOW, 1, false, MS(0));
+        send(&mut flow, WINDOW, 0);
         let timeout_ms = (0..).find(|ms| flow.may_send(MS(*ms))).unwrap();
         for ms in (0..timeout_ms).step_by(100) {
             flow.record_sent(Goal { row: RowId(1), seq: ms, ord: 0 }, 100, 1, false, MS(ms));
@@ -315,23 +322,23 @@ mod tests {
         let mut now = 0;
         let mut pauses = std::vec::Vec::new();
         for _ in 0..8 {
-            flow.record_sent(LAST, WINDOW, 1, false, MS(now));
+            send(&mut flow, WINDOW, now);
             let pause = (0..).find(|ms| flow.may_send(MS(now + ms))).unwrap();
             pauses.push(pause);
             now += pause;
         }
         assert_eq!(pauses, [1_900, 3_800, 7_600, 15_200, 30_000, 30_000, 30_000, 30_000]);
         flow.acknowledge_all();
-        flow.record_sent(LAST, WINDOW, 1, false, MS(now));
+        send(&mut flow, WINDOW, now);
         assert!(flow.may_send(MS(now + 1_900)), "the backoff should be reset");
     }
 
     #[test]
     fn pushes_into_a_full_window_do_not_postpone_its_timeout() {
         let mut flow = SendWindow::NEW;
-        flow.record_sent(LAST, WINDOW, 1, false, MS(0));
+        send(&mut flow, WINDOW, 0);
         let timeout_ms = flow.loss_timeout_ms();
-        flow.record_sent(LAST, WINDOW, 1, false, MS(timeout_ms - 1));
+        send(&mut flow, WINDOW, timeout_ms - 1);
         assert!(flow.may_send(MS(timeout_ms)));
     }
 
@@ -339,9 +346,9 @@ mod tests {
     fn the_timeout_stops_growing_when_part_of_a_window_arrives() {
         let mut flow = SendWindow::NEW;
         let first_ms = flow.loss_timeout_ms();
-        flow.record_sent(LAST, WINDOW, 1, false, MS(0));
+        send(&mut flow, WINDOW, 0);
         flow.record_frontier(LAST.row, 3);
-        flow.record_sent(LAST, WINDOW, 1, false, MS(first_ms));
+        send(&mut flow, WINDOW, first_ms);
         flow.record_frontier(LAST.row, 3);
         assert_eq!(flow.loss_timeout_ms(), 2 * first_ms);
         flow.record_frontier(LAST.row, 4);
@@ -352,7 +359,7 @@ mod tests {
     fn progress_corrects_a_timeout_that_a_loss_has_inflated() {
         let mut flow = SendWindow::NEW;
         let window = after(&mut flow, WINDOW, 6_000);
-        flow.record_sent(LAST, window, 1, false, MS(10_000));
+        send(&mut flow, window, 10_000);
         flow.restart_timeout(MS(10_200));
         assert!(!flow.may_send(MS(11_799)) && flow.may_send(MS(11_800)));
     }
@@ -360,7 +367,7 @@ mod tests {
     #[test]
     fn the_timeout_starts_when_the_transport_has_finished() {
         let mut flow = SendWindow::NEW;
-        flow.record_sent(LAST, 1_000_000, 1, false, MS(0));
+        send(&mut flow, 1_000_000, 0);
         for ms in (0..=60_000).step_by(500) {
             assert!(!flow.may_send(MS(ms)), "{ms}");
             flow.record_transmitting(MS(ms));
@@ -372,8 +379,8 @@ mod tests {
     #[test]
     fn lost_bytes_are_no_longer_in_flight() {
         let mut flow = SendWindow::NEW;
-        flow.record_sent(LAST, WINDOW - 1, 1, false, MS(0));
-        flow.record_sent(LAST, 100, 1, false, MS(60_000));
+        send(&mut flow, WINDOW - 1, 0);
+        send(&mut flow, 100, 60_000);
         assert!(flow.may_send(MS(60_001)), "only the last 100 bytes should count as in flight");
     }
 
@@ -389,7 +396,7 @@ mod tests {
 
     /// Sends `bytes`, acknowledges them after `took_ms`, and returns the new window size.
     fn after(flow: &mut SendWindow, bytes: usize, took_ms: u64) -> usize {
-        flow.record_sent(LAST, bytes, 1, false, MS(0));
+        send(flow, bytes, 0);
         flow.record_arrival(MS(took_ms));
         flow.window()
     }
@@ -438,7 +445,7 @@ mod tests {
         for (took_ms, loss_timeout_ms) in [(100, 1_600), (400, 3_400), (500, 2_500), (1_000, 4_000), (60_000, 30_000)] {
             let mut flow = SendWindow::NEW;
             let window = after(&mut flow, WINDOW, took_ms);
-            flow.record_sent(LAST, window, 1, false, MS(100_000));
+            send(&mut flow, window, 100_000);
             assert!(!flow.may_send(MS(100_000 + loss_timeout_ms - 1)), "{took_ms}");
             assert!(flow.may_send(MS(100_000 + loss_timeout_ms)), "{took_ms}");
         }
@@ -449,7 +456,7 @@ mod tests {
         let mut flow = SendWindow::NEW;
         let windows = [0, 100_000, 200_000, 300_000].map(|ms| {
             let window = flow.window();
-            flow.record_sent(LAST, window, 1, false, MS(ms));
+            send(&mut flow, window, ms);
             flow.window()
         });
         assert_eq!(windows, [WINDOW, WINDOW / 2, WINDOW / 4, WINDOW / 4]);

@@ -95,6 +95,7 @@ fn a_listed_new_incarnation_resets_that_members_state() {
     gossip.begin_message(OTHER, 3, MS(0));
     gossip.shared.peers.learn_own(OTHER, 7);
     let before = gossip.shared.view_name();
+
     gossip.record_incarnation(OTHER, 4, MS(0));
     assert_eq!(
         (gossip.shared.peers.own_acked(OTHER), gossip.shared.peers.link(OTHER).heard_at().is_some()),
@@ -112,6 +113,7 @@ fn a_new_incarnation_ends_convergence() {
         gossip.shared.refresh(1);
         gossip.shared.agreement.join_all();
         assert!(gossip.stop_if_converged(1));
+
         gossip.record_incarnation(PEER, 4, MS(0));
         assert!(!gossip.stop_if_converged(1));
         assert!(gossip.next_timeout().is_some());
@@ -139,6 +141,7 @@ fn a_new_strategy_keeps_disseminating_existing_state() {
         let mut gossip = gossip(&[]);
         gossip.use_strategy(other, MS(0));
         gossip.start(MS(0));
+
         gossip.use_strategy(strategy, MS(1_000));
         let (at, why) = match strategy {
             Strategy::Rumor => (MS(1_100), Timer::Tick),

@@ -157,7 +157,10 @@ mod tests {
     #[test]
     fn each_timer_has_its_own_deadline_and_the_earliest_wakes_the_node() {
         let mut timers = Timers::STOPPED;
-        Timer::ALL.into_iter().zip(1..).for_each(|(timer, ms)| timers.set(timer, MS(ms)));
+        for (timer, ms) in Timer::ALL.into_iter().zip(1..) {
+            timers.set(timer, MS(ms));
+        }
+
         for (timer, ms) in Timer::ALL.into_iter().zip(1..) {
             assert_eq!(timers.next(), Some(Wakeup { at: MS(ms), why: timer.public() }));
             assert!(!timers.is_due(MS(ms - 1)) && !timers.take_expired(timer, MS(ms - 1)));
@@ -169,7 +172,9 @@ mod tests {
     #[test]
     fn advancing_never_postpones_a_timer() {
         let mut timers = Timers::STOPPED;
-        [5, 9, 3, 4].into_iter().for_each(|ms| timers.advance(Timer::Probe, MS(ms)));
+        for ms in [5, 9, 3, 4] {
+            timers.advance(Timer::Probe, MS(ms));
+        }
         assert_eq!(timers.get(Timer::Probe), MS(3));
     }
 }

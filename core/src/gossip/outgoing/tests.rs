@@ -82,12 +82,16 @@ impl Sender {
         let mut replica = Replica::<Small>::new(&Small::LIMITS, 0);
         replica.causality.members = members(nodes, ME.0);
         replica.begin(INCARNATION).unwrap();
+
         let rng = seeded_rng();
         let mut gossip = Gossip::uninit(nodes, ME, &Small::LIMITS, rng, INCARNATION);
         gossip.init(&replica.causality.members, NOW);
         gossip.start(NOW);
+
         let mut sender = Self { gossip, replica, bytes: 100 };
-        (0..changes).for_each(|value| sender.change(value));
+        for value in 0..changes {
+            sender.change(value);
+        }
         sender
     }
 
@@ -110,8 +114,14 @@ impl Sender {
         self.gossip.spread_change(Lane::Tick, DotRange { row: OWN_ROW, from: 0, to: 0, source: None }, NOW);
     }
 
-    fn send(&mut self, peer: NodeIndex, delta: bool, burst: u8) {
-        self.gossip.shared.peers.enqueue(peer, Reasons { delta, burst, rumors: !delta, ..Reasons::default() });
+    /// Queues up to `burst` messages with everything that the peer is missing.
+    fn send_delta(&mut self, peer: NodeIndex, burst: u8) {
+        self.gossip.shared.peers.enqueue(peer, Reasons { delta: true, burst, rumors: false, ..Reasons::default() });
+    }
+
+    /// Queues up to `burst` messages that ask only for the recent changes.
+    fn send_rumors(&mut self, peer: NodeIndex, burst: u8) {
+        self.gossip.shared.peers.enqueue(peer, Reasons { delta: false, burst, rumors: true, ..Reasons::default() });
     }
 
     /// Writes the next message, limited to `max_entries` entries and `rows` digest rows.
@@ -119,12 +129,16 @@ impl Sender {
         let plan = self.gossip.plan(&self.replica, MAX_BYTES, NOW)?;
         let delta = self.gossip.outgoing(&plan, &self.replica);
         let named = delta.incarnations(|_, _| true);
+
         let mut digest = Vec::new();
         let listed = delta.digest(|row, _| {
             let fits = digest.len() < rows;
-            digest.extend(fits.then_some(row.0));
+            if fits {
+                digest.push(row.0);
+            }
             fits
         });
+
         let mut page = TestPage { max_entries, chunk: (0, 0), entries: Vec::new(), begun: false };
         let ended = delta.entries(listed, &mut page);
         let message = Message { to: plan.to(), digest, entries: page.entries, want: ended.want };
@@ -146,14 +160,14 @@ fn an_empty_queue_yields_no_plan() {
 #[test]
 fn a_truncated_message_resumes_after_its_last_entry() {
     let mut sender = Sender::new(3, 5);
-    sender.send(PEER, true, 6);
+    sender.send_delta(PEER, 6);
     assert_eq!(sender.entries(2), [&[(0, 1), (0, 2)][..], &[(0, 3), (0, 4)], &[(0, 5)]]);
 }
 
 #[test]
 fn the_last_truncated_message_of_a_burst_requests_a_reply() {
     let mut sender = Sender::new(3, 5);
-    sender.send(PEER, true, 2);
+    sender.send_delta(PEER, 2);
     assert_eq!(sender.write(2, 9).unwrap().want, Want::Nothing);
     assert_eq!(sender.write(2, 9).unwrap().want, Want::Reply);
     assert_eq!(sender.write(2, 9), None);
@@ -163,7 +177,7 @@ fn the_last_truncated_message_of_a_burst_requests_a_reply() {
 fn only_dots_after_the_peers_frontier_are_sent() {
     let mut sender = Sender::new(3, 5);
     sender.gossip.shared.peers.learn(PEER, OWN_ROW, 3);
-    sender.send(PEER, true, 1);
+    sender.send_delta(PEER, 1);
     assert_eq!(sender.entries(9), [[(0, 4), (0, 5)]]);
 }
 
@@ -172,8 +186,8 @@ fn a_peer_that_agrees_is_sent_a_digest_only() {
     let mut sender = Sender::new(3, 5);
     let sum = sender.replica.sum().short();
     sender.gossip.record_equal_digest(PEER, sum);
-    sender.send(PEER, true, 1);
-    sender.send(OTHER, true, 1);
+    sender.send_delta(PEER, 1);
+    sender.send_delta(OTHER, 1);
     assert_eq!(sender.entries(1), [&[][..], &[(0, 1)]]);
 }
 
@@ -183,8 +197,9 @@ fn a_peer_that_agreed_before_a_change_is_sent_the_change() {
     let sum = sender.replica.sum().short();
     sender.gossip.record_equal_digest(PEER, sum);
     sender.gossip.shared.peers.learn(PEER, OWN_ROW, 1);
+
     sender.change(7);
-    sender.send(PEER, true, 1);
+    sender.send_delta(PEER, 1);
     assert_eq!(sender.entries(9), [[(0, 2)]]);
 }
 
@@ -192,9 +207,11 @@ fn a_peer_that_agreed_before_a_change_is_sent_the_change() {
 fn entries_of_an_unlisted_row_wait_for_the_next_message() {
     let mut sender = Sender::new(3, 1);
     sender.merge(OTHER, 2);
-    sender.send(PEER, true, 6);
+    sender.send_delta(PEER, 6);
+
     let first = sender.write(9, 1).unwrap();
     assert_eq!((first.digest, first.entries), (std::vec![0], std::vec![(0, 1)]));
+
     let second = sender.write(9, 9).unwrap();
     assert_eq!((second.digest, second.entries), (std::vec![1, 0], std::vec![(1, 1), (1, 2)]));
 }
@@ -203,11 +220,13 @@ fn entries_of_an_unlisted_row_wait_for_the_next_message() {
 fn a_long_row_does_not_starve_other_rows() {
     let mut sender = Sender::new(3, 5);
     sender.merge(OTHER, 1);
+
     let mut rows = Vec::new();
     for _ in 0..2 {
-        sender.send(PEER, true, 1);
+        sender.send_delta(PEER, 1);
         rows.push(sender.write(1, 9).unwrap().entries);
     }
+
     assert_eq!(rows, [[(0, 1)], [(1, 1)]]);
 }
 
@@ -215,11 +234,13 @@ fn a_long_row_does_not_starve_other_rows() {
 fn two_entries_with_the_same_dot_are_both_sent() {
     let mut sender = Sender::new(3, 0);
     sender.merge(OTHER, 2);
+
     // A malicious peer sends a change of another data type with the same first dot.
     let row = sender.replica.open(OTHER, INCARNATION).unwrap();
     let _ = sender.replica.merge(Dot { row, seq: 1 }, &Entry::one(crate::replicated::Sign::P.tag(), Arg::Int(9)));
     assert_eq!(sender.replica.close(row), Some(row));
-    sender.send(PEER, true, 0);
+
+    sender.send_delta(PEER, 0);
     assert_eq!(sender.entries(9), [[(row.0, 1), (row.0, 1), (row.0, 2)]]);
 }
 
@@ -227,7 +248,7 @@ fn two_entries_with_the_same_dot_are_both_sent() {
 fn a_single_value_is_detected() {
     for (changes, value) in [(0, None), (1, Some(Value::Int(0))), (2, None)] {
         let mut sender = Sender::new(3, changes);
-        sender.send(PEER, true, 1);
+        sender.send_delta(PEER, 1);
         let plan = sender.gossip.plan(&sender.replica, MAX_BYTES, NOW).unwrap();
         assert_eq!(sender.gossip.outgoing(&plan, &sender.replica).only_value(), value, "{changes}");
     }
@@ -242,7 +263,7 @@ fn incarnations_that_did_not_fit_come_first_in_the_next_message() {
 
     let mut first_rumor = Vec::new();
     for _ in 0..2 {
-        sender.send(PEER, true, 1);
+        sender.send_delta(PEER, 1);
         let plan = sender.gossip.plan(&sender.replica, MAX_BYTES, NOW).unwrap();
         let delta = sender.gossip.outgoing(&plan, &sender.replica);
 
@@ -273,13 +294,17 @@ fn past_epoch_rows_are_listed_on_change_then_four_at_a_time() {
         sender.replica.take_epoch(INCARNATION + epoch).unwrap();
         sender.change(epoch as i64);
     }
-    (0..7).for_each(|row| sender.gossip.shared.peers.learn(OTHER, RowId(row), 1));
+    for row in 0..7 {
+        sender.gossip.shared.peers.learn(OTHER, RowId(row), 1);
+    }
+
     let digests: Vec<Vec<u32>> = (0..3)
         .map(|_| {
-            sender.send(OTHER, true, 1);
+            sender.send_delta(OTHER, 1);
             sender.write(9, 9).unwrap().digest
         })
         .collect();
+
     assert_eq!(digests, [&[0, 1, 2, 3, 4, 5, 6][..], &[6, 0, 1, 2, 3], &[6, 4, 5, 0, 1]]);
 }
 
@@ -289,7 +314,9 @@ fn with_a_diverged_peer() -> Sender {
     sender.merge(OTHER, 3);
     sender.gossip.shared.peers.learn(PEER, OWN_ROW, 5);
     sender.gossip.shared.peers.learn(PEER, RowId(1), 3);
-    (0..2).for_each(|_| _ = sender.gossip.shared.peers.note_divergence(PEER, true, 7));
+    for _ in 0..2 {
+        sender.gossip.shared.peers.note_divergence(PEER, true, 7);
+    }
     sender
 }
 
@@ -297,7 +324,7 @@ fn with_a_diverged_peer() -> Sender {
 fn a_completed_repair_restarts_at_the_first_dot() {
     let mut sender = with_a_diverged_peer();
     let sizes = [2, 9, 2].map(|max_entries| {
-        sender.send(PEER, true, 1);
+        sender.send_delta(PEER, 1);
         sender.entries(max_entries).concat()
     });
     let rest = [(0, 3), (0, 4), (0, 5), (1, 1), (1, 2), (1, 3)];
@@ -307,23 +334,27 @@ fn a_completed_repair_restarts_at_the_first_dot() {
 #[test]
 fn other_messages_do_not_move_the_repair_position() {
     let mut sender = with_a_diverged_peer();
-    sender.send(PEER, true, 1);
+    sender.send_delta(PEER, 1);
     assert_eq!(sender.entries(2).concat(), [(0, 1), (0, 2)]);
-    sender.send(PEER, false, 1);
+
+    sender.send_rumors(PEER, 1);
     assert_eq!(sender.entries(9).concat(), []);
-    sender.send(PEER, true, 1);
+
+    sender.send_delta(PEER, 1);
     assert_eq!(sender.entries(2).concat(), [(0, 3), (0, 4)]);
 }
 
 #[test]
 fn a_digest_truncated_at_another_row_moves_the_repair_there() {
     let mut sender = with_a_diverged_peer();
-    sender.send(PEER, true, 1);
+    sender.send_delta(PEER, 1);
     assert_eq!(sender.entries(2).concat(), [(0, 1), (0, 2)]);
-    sender.send(PEER, false, 1);
+
+    sender.send_rumors(PEER, 1);
     let message = sender.write(9, 1).unwrap();
     assert_eq!((message.digest, message.want), (std::vec![0], Want::Nothing), "no reply should be requested");
-    sender.send(PEER, true, 1);
+
+    sender.send_delta(PEER, 1);
     assert_eq!(sender.entries(3).concat(), [(1, 1), (1, 2), (1, 3)]);
 }
 
@@ -333,7 +364,7 @@ fn a_relay_requests_a_digest_before_a_bulk_transfer() {
     for (changes, entries, want) in [(few, few, Want::Nothing), (few + 1, 0, Want::Reply)] {
         let mut sender = Sender::new(3, changes as i64);
         sender.gossip.use_strategy(Strategy::Relay, NOW);
-        sender.send(PEER, true, 1);
+        sender.send_delta(PEER, 1);
         let message = sender.write(usize::MAX, 9).unwrap();
         assert_eq!((message.entries.len(), message.want), (entries, want));
     }
@@ -351,7 +382,7 @@ fn a_full_window_holds_back_entries() {
         let is_truncated = false;
         sender.gossip.shared.peers.record_entries_sent(PEER, last, window, 1, is_truncated, NOW);
 
-        sender.send(PEER, true, 1);
+        sender.send_delta(PEER, 1);
         assert_eq!(sender.entries(9).concat(), [], "{strategy:?}");
     }
 }
@@ -364,7 +395,12 @@ fn a_peer_without_a_recorded_vector_is_sent_what_it_requests() {
         if heard {
             sender.gossip.shared.peers.link_mut(PEER).mark_heard(NOW);
         }
-        sender.send(PEER, delta, 1);
+
+        if delta {
+            sender.send_delta(PEER, 1);
+        } else {
+            sender.send_rumors(PEER, 1);
+        }
         assert_eq!(sender.entries(9).concat().len(), entries, "{heard} {delta}");
     }
 }
@@ -375,7 +411,8 @@ fn a_row_without_a_frontier_is_not_listed() {
     let row = sender.replica.open(OTHER, INCARNATION).unwrap();
     sender.replica.merge(Dot { row, seq: 2 }, &Entry::bare(Arg::Int(7)));
     assert_eq!(sender.replica.close(row), Some(row));
-    sender.send(PEER, true, 1);
+
+    sender.send_delta(PEER, 1);
     let message = sender.write(9, 9).unwrap();
     assert_eq!((message.digest, message.entries), (std::vec![0], std::vec![(0, 1), (1, 2)]));
 }
@@ -383,9 +420,12 @@ fn a_row_without_a_frontier_is_not_listed() {
 #[test]
 fn a_digest_resumes_at_the_row_where_it_was_truncated() {
     let mut sender = Sender::new(5, 1);
-    (1..5).for_each(|node| sender.merge(NodeIndex(node), 1));
+    for node in 1..5 {
+        sender.merge(NodeIndex(node), 1);
+    }
+
     let digests = [2, 9].map(|rows| {
-        sender.send(PEER, true, 1);
+        sender.send_delta(PEER, 1);
         sender.write(9, rows).unwrap().digest
     });
     assert_eq!(digests, [&[0, 1][..], &[2, 3, 4, 0, 1]]);
@@ -415,7 +455,7 @@ fn pushed(sender: &mut Sender) -> Vec<(u32, u64)> {
 fn a_message_truncated_beyond_a_gap_resumes_after_its_last_entry() {
     let mut sender = Sender::new(3, 0);
     merge_beyond(&mut sender, OTHER, &[2, 3, 4, 6]);
-    sender.send(PEER, true, 6);
+    sender.send_delta(PEER, 6);
     assert_eq!(sender.entries(2), [[(1, 2), (1, 3)], [(1, 4), (1, 6)]]);
 }
 
@@ -430,6 +470,7 @@ fn a_push_includes_older_changes_only_beside_the_counter() {
         if has_counter {
             sender.arm_tick();
         }
+
         assert_eq!(pushed(&mut sender), entries);
     }
 }
@@ -438,8 +479,10 @@ fn a_push_includes_older_changes_only_beside_the_counter() {
 fn recent_changes_are_repeated_to_a_peer_that_answers() {
     let mut sender = Sender::new(3, 2);
     assert_eq!(pushed(&mut sender).len(), 2);
+
     sender.gossip.shared.peers.link_mut(OTHER).mark_suspected();
-    [PEER, OTHER].into_iter().for_each(|peer| sender.send(peer, false, 6));
+    sender.send_rumors(PEER, 6);
+    sender.send_rumors(OTHER, 6);
     assert_eq!(sender.entries(9), [&[(0, 1), (0, 2)][..], &[]]);
 }
 
@@ -447,11 +490,20 @@ fn recent_changes_are_repeated_to_a_peer_that_answers() {
 fn a_push_in_a_large_cluster_lists_the_peers_row_the_rows_of_skips_and_four_more() {
     for skips in [false, true] {
         let mut sender = Sender::new(25, 0);
-        (1..25).for_each(|node| sender.merge(NodeIndex(node), 1));
+        for node in 1..25 {
+            sender.merge(NodeIndex(node), 1);
+        }
+
+        // Writing one key twice supersedes the first change, which the push then skips.
         let write = |key| Change::Write { key: Value::Int(key), value: Value::Int(0) };
-        [1, if skips { 1 } else { 2 }].into_iter().for_each(|key| _ = sender.replica.change(&write(key)).unwrap());
+        let keys = if skips { [1, 1] } else { [1, 2] };
+        for key in keys {
+            sender.replica.change(&write(key)).unwrap();
+        }
+
         sender.gossip.spread_change(Lane::Push, DotRange { row: OWN_ROW, from: 0, to: 2, source: None }, NOW);
         sender.gossip.timeout(sender.replica.sum().short(), &sender.replica.causality.rows, NOW);
+
         let Message { to, digest, .. } = sender.write(99, 99).unwrap();
         assert_eq!(digest[..digest.len() - 4], [0, to.0][usize::from(!skips)..]);
     }
@@ -464,6 +516,7 @@ fn a_rumor_beyond_a_gap_is_sent_once_along_with_earlier_entries() {
     sender.gossip.shared.peers.link_mut(PEER).mark_heard(NOW);
     sender.gossip.shared.peers.track_vector(PEER);
     sender.arm_tick();
+
     sender.gossip.spread_change(Lane::Push, DotRange { row, from: 4, to: 5, source: None }, NOW);
     assert_eq!(pushed(&mut sender), [(1, 5), (1, 3)]);
 }
@@ -484,14 +537,17 @@ fn a_relay_waits_for_the_echo_of_a_truncated_message() {
         let mut sender = Sender::new(3, 3);
         sender.gossip.use_strategy(strategy, NOW);
         sender.gossip.shared.peers.track_vector(PEER);
-        sender.send(PEER, true, 1);
+
+        sender.send_delta(PEER, 1);
         let first = sender.write(1, 9).unwrap();
         assert_eq!((first.entries, first.want), (std::vec![(0, 1)], Want::Reply));
+
         sender.gossip.shared.peers.learn(PEER, OWN_ROW, 1);
-        sender.send(PEER, true, 1);
+        sender.send_delta(PEER, 1);
         assert_eq!(sender.entries(9).concat(), then, "{strategy:?}");
+
         sender.gossip.shared.peers.check_acknowledgement(PEER, 1, NOW);
-        sender.send(PEER, true, 1);
+        sender.send_delta(PEER, 1);
         assert_eq!(sender.entries(9).concat(), [(0, 2), (0, 3)], "{strategy:?}");
     }
 }
@@ -500,8 +556,11 @@ fn a_relay_waits_for_the_echo_of_a_truncated_message() {
 fn a_full_window_holds_back_a_repair() {
     let mut sender = with_a_diverged_peer();
     let window = sender.gossip.shared.peers.window(PEER);
-    sender.gossip.shared.peers.record_entries_sent(PEER, Goal { row: OWN_ROW, seq: 9, ord: 0 }, window, 1, false, NOW);
-    sender.send(PEER, true, 1);
+    let last = Goal { row: OWN_ROW, seq: 9, ord: 0 };
+    let is_truncated = false;
+    sender.gossip.shared.peers.record_entries_sent(PEER, last, window, 1, is_truncated, NOW);
+
+    sender.send_delta(PEER, 1);
     assert_eq!(sender.entries(9).concat(), []);
 }
 
@@ -511,20 +570,22 @@ fn only_messages_with_entries_count_toward_the_limit_of_16() {
     for at in 1..=16 {
         assert!(sender.gossip.shared.peers.may_send_entries(PEER, NOW), "{at}");
         sender.change(at);
-        sender.send(PEER, true, 1);
+        sender.send_delta(PEER, 1);
         assert!(!sender.write(99, 9).unwrap().entries.is_empty());
         sender.gossip.shared.peers.learn(PEER, OWN_ROW, at as u64 + 1);
+
         // This message has only a digest.
-        sender.send(PEER, false, 1);
+        sender.send_rumors(PEER, 1);
         assert_eq!(sender.write(99, 9).unwrap().entries, []);
     }
+
     assert!(!sender.gossip.shared.peers.may_send_entries(PEER, NOW));
 }
 
 #[test]
 fn the_pause_after_a_burst_is_proportional_to_its_length() {
     let mut sender = Sender::new(3, 5);
-    sender.send(PEER, true, 6);
+    sender.send_delta(PEER, 6);
     assert_eq!(sender.entries(2).len(), 3);
     let may_burst = |ms| sender.gossip.shared.peers.may_burst(PEER, NOW.plus_ms(ms));
     assert_eq!([299, 300].map(may_burst), [false, true]);
@@ -533,7 +594,7 @@ fn the_pause_after_a_burst_is_proportional_to_its_length() {
 #[test]
 fn a_message_without_entries_does_not_use_the_window() {
     let mut sender = Sender::new(3, 3);
-    sender.send(PEER, true, 6);
+    sender.send_delta(PEER, 6);
     let window = sender.gossip.shared.peers.window(PEER);
     for (max_entries, bytes, want) in [(0, window, Want::Nothing), (1, 100, Want::Nothing), (9, 100, Want::Nothing)] {
         sender.bytes = bytes;
@@ -547,6 +608,7 @@ fn rumors_count_against_the_window() {
     // No version vector is kept for the peer.
     sender.gossip.shared.peers.link_mut(PEER).mark_heard(NOW);
     sender.bytes = sender.gossip.shared.peers.window(PEER);
+
     sender.change(7);
     assert_eq!(pushed(&mut sender), [(0, 1)]);
     assert!(!sender.gossip.shared.peers.may_send_entries(PEER, NOW));
@@ -562,7 +624,8 @@ fn entries_beyond_a_gap_wait_if_the_digest_omits_their_row() {
         merge_beyond(&mut sender, OTHER, &[2]);
         sender.gossip.shared.peers.learn(PEER, RowId(1), 1);
         sender.gossip.shared.peers.learn(PEER, RowId(2), shown);
-        sender.send(PEER, true, 1);
+
+        sender.send_delta(PEER, 1);
         let message = sender.write(9, 1).unwrap();
         assert_eq!((&message.entries[..], message.want), (entries, want), "{shown}");
     }
@@ -575,9 +638,12 @@ fn a_past_epoch_row_that_the_peer_is_missing_is_listed() {
         sender.replica.take_epoch(INCARNATION + epoch).unwrap();
         sender.change(epoch as i64);
     }
-    (0..13).filter(|row| *row != 7).for_each(|row| sender.gossip.shared.peers.learn(OTHER, RowId(row), 1));
+    for row in (0..13).filter(|row| *row != 7) {
+        sender.gossip.shared.peers.learn(OTHER, RowId(row), 1);
+    }
+
     for _ in 0..4 {
-        sender.send(OTHER, true, 1);
+        sender.send_delta(OTHER, 1);
         let message = sender.write(9, 99).unwrap();
         assert!(message.digest.contains(&7) && message.entries == [(7, 1)], "{message:?}");
     }
@@ -586,7 +652,7 @@ fn a_past_epoch_row_that_the_peer_is_missing_is_listed() {
 #[test]
 fn an_exactly_full_message_is_not_truncated() {
     let mut sender = Sender::new(3, 2);
-    sender.send(PEER, true, 1);
+    sender.send_delta(PEER, 1);
     let message = sender.write(2, 9).unwrap();
     assert_eq!((message.entries.len(), message.want), (2, Want::Nothing));
 }

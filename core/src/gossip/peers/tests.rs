@@ -123,6 +123,7 @@ fn a_truncated_digest_does_not_advance_the_listed_version() {
     peers.set_listed(A, Some(5), 3);
     peers.set_listed(A, None, 4);
     assert_eq!(peers.digest_progress(A), DigestProgress { listed: 5, list_all: false, past_from: 4 });
+
     peers.set_list_all(A, true);
     peers.relist(A, 7);
     assert_eq!(
@@ -130,6 +131,7 @@ fn a_truncated_digest_does_not_advance_the_listed_version() {
         DigestProgress { listed: 5, list_all: true, past_from: 4 },
         "relisting should never advance the listed version"
     );
+
     peers.relist(A, 2);
     assert_eq!(peers.digest_progress(A), DigestProgress { listed: 2, list_all: true, past_from: 4 });
 }
@@ -226,7 +228,10 @@ fn queued_requests_for_a_peer_merge_into_one_message() {
 fn a_queue_that_never_drains_drops_no_message() {
     let mut peers = Peers::<Small>::uninit(3, &Small::LIMITS);
     peers.init(3, &Small::LIMITS);
-    (1..3).for_each(|peer| peers.enqueue(NodeIndex(peer), Reasons::default()));
+    for peer in 1..3 {
+        peers.enqueue(NodeIndex(peer), Reasons::default());
+    }
+
     for peer in (0..100).map(|turn| NodeIndex(1 + turn % 2)) {
         assert_eq!(peers.first().map(|first| first.0), Some(peer));
         assert!(!peers.dequeue());

@@ -355,7 +355,9 @@ mod tests {
 
     fn measured(rtt_ms: u64) -> RttEstimator {
         let mut path = RttEstimator::default();
-        (0..40).for_each(|_| assert!(path.sample(rtt_ms * 1_000, MS(0))));
+        for _ in 0..40 {
+            assert!(path.sample(rtt_ms * 1_000, MS(0)));
+        }
         path
     }
 
@@ -377,8 +379,11 @@ mod tests {
     #[test]
     fn outliers_from_a_suspension_are_discarded() {
         let mut path = measured(200);
-        (0..9).for_each(|ms| assert!(!path.sample(15_000_000, MS(1_000 + ms)), "outliers should be discarded"));
+        for ms in 0..9 {
+            assert!(!path.sample(15_000_000, MS(1_000 + ms)), "outliers should be discarded");
+        }
         assert_eq!(path.rtt_us(), 200_000);
+
         assert!(path.sample(200_000, MS(1_100)));
         assert!(!path.sample(15_000_000, MS(3_100)), "only consecutive outliers should count");
         assert_eq!(path.rtt_us(), 200_000);
@@ -458,12 +463,16 @@ mod tests {
     fn an_overwritten_send_time_yields_a_lower_bound() {
         let bound = |delivery: &Delivery, ord| delivery.rtt_lower_bound_us(Ack { ord, held_ms: 50 }, MS(2_000));
         let mut delivery = *Delivery::UNKNOWN;
-        (1..=10).for_each(|ord| delivery.record_send(MS(100 * ord)));
+        for ord in 1..=10 {
+            delivery.record_send(MS(100 * ord));
+        }
         let bounds = [0, 1, 2, 3, 11].map(|ord| bound(&delivery, ord));
         assert_eq!(bounds, [None, Some(1_650_000), Some(1_650_000), None, None]);
 
         delivery.on_new_incarnation();
-        (11..=19).for_each(|ord| delivery.record_send(MS(100 * ord)));
+        for ord in 11..=19 {
+            delivery.record_send(MS(100 * ord));
+        }
         assert_eq!([10, 11].map(|ord| bound(&delivery, ord)), [None, Some(750_000)]);
     }
 

@@ -74,9 +74,14 @@ fn pushes_go_to_all_peers_and_favour_none() {
 fn receivers_of_changes(fanout: u8, draws: usize, prepare: fn(&mut Link, Instant)) -> Vec<Vec<u32>> {
     let mut bench = bench(25, &[]);
     bench.shared.configure(fanout, None);
-    (0..draws).for_each(|_| _ = bench.shared.jittered(1_000));
+    for _ in 0..draws {
+        bench.shared.jittered(1_000);
+    }
+
     let push = |_| {
-        (1..25).for_each(|peer| prepare(bench.shared.peers.link_mut(NodeIndex(peer)), bench.now));
+        for peer in 1..25 {
+            prepare(bench.shared.peers.link_mut(NodeIndex(peer)), bench.now);
+        }
         bench.write();
         bench.shared.timers.stop(Timer::Exchange);
         receivers(&pushes(bench.run(200)))
@@ -99,7 +104,9 @@ fn a_push_follows_the_cycle_unless_the_fanout_is_one() {
 fn the_cycle_skips_doubtful_peers() {
     assert!(!follows_a_cycle(2, |link, now| {
         link.mark_heard(now);
-        (0..4).for_each(|_| _ = link.record_sent(0, now));
+        for _ in 0..4 {
+            link.record_sent(0, now);
+        }
         assert!(!link.state().is_healthy());
     }));
 }
@@ -158,7 +165,9 @@ fn pushes_to_a_distant_peer_stop_until_it_is_heard() {
         bench.shared.timers.stop(Timer::Exchange);
         pushed.extend(pushes(bench.run(200)));
     }
+
     assert_eq!(times(&pushed), [0, 200, 400, 600]);
+
     bench.receive(message(1));
     bench.write();
     assert_eq!(pushes(bench.run(0)).len(), 1);
@@ -167,7 +176,9 @@ fn pushes_to_a_distant_peer_stop_until_it_is_heard() {
 #[test]
 fn consecutive_dots_merge_into_one_rumor() {
     let mut bench = bench(3, &[]);
-    (0..3).for_each(|_| bench.write());
+    for _ in 0..3 {
+        bench.write();
+    }
     bench.change(1, Some(1), Lane::Push);
     let of = |row, to, source| DotRange { row: RowId(row), from: 0, to, source };
     assert_eq!(bench.policy.rumors[..], [of(0, 3, None), of(1, 1, Some(NodeIndex(1)))]);
@@ -206,10 +217,12 @@ fn a_dropped_rumor_is_removed_from_the_push_in_progress() {
     let now = bench.now;
     bench.policy.timeout(&mut bench.shared, &bench.rows, now);
     assert_eq!(bench.policy.rumors_in_push().len(), 1);
+
     for at in 0..Small::LIMITS.rumors as u32 {
         bench.change(1 + at % 2, Some(1 + at % 2), Lane::Push);
     }
     assert!(bench.policy.forgotten == 1 && bench.policy.sealed == 0);
+
     bench.drain();
     assert_eq!(bench.policy.rumors.len(), Small::LIMITS.rumors, "the pending rumors should remain queued");
 }
@@ -244,9 +257,13 @@ fn rumors_stay_recent_for_four_pushes_and_the_last_sixteen_for_longer() {
 #[test]
 fn pushes_go_only_to_the_peers_that_answer() {
     let mut bench = bench(25, &[]);
-    (3..25).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_suspected());
+    for peer in 3..25 {
+        bench.shared.peers.link_mut(NodeIndex(peer)).mark_suspected();
+    }
     for _ in 0..240 {
-        (1..3).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now));
+        for peer in 1..3 {
+            bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now);
+        }
         bench.write();
         assert_eq!(receivers(&pushes(bench.run(200))), [1, 2]);
     }
@@ -462,9 +479,11 @@ fn end_of_input_sends_pending_data_once_and_stops_timers() {
     bench.run(0);
     bench.write();
     bench.change(0, None, Lane::Tick);
+
     let now = bench.now;
     bench.policy.finish(&mut bench.shared, &bench.rows, now);
     let left = bench.drain();
+
     assert_eq!(pushes(left.clone()).len(), 2);
     assert!(left.iter().any(|message| message.lane == Some(Lane::Tick) || message.rumors));
     assert_eq!(bench.next_timeout(), None);
@@ -483,13 +502,16 @@ fn rounds_are_pushes_ticks_and_exchanges_of_digests() {
     bench.write();
     bench.run(0);
     assert_eq!(bench.policy.rounds, 1);
+
     bench.change(0, None, Lane::Tick);
     bench.run(100);
     assert_eq!(bench.policy.rounds, 2);
+
     bench.shared.timers.stop_all(&Timer::RUMOR);
     bench.start();
     while questions(bench.run(10)).is_empty() {}
     assert_eq!(bench.policy.rounds, 3);
+
     bench.policy.round_now(&mut bench.shared, &bench.rows, bench.now);
     assert_eq!(bench.policy.rounds, 4);
 }
@@ -532,7 +554,9 @@ fn a_push_finds_the_only_peer_of_32_that_is_missing_the_rumor() {
     let mut bench = bench(nodes, &[]);
     bench.shared.configure(1, None);
     // All peers but one have the value.
-    (1..nodes as u32 - 1).for_each(|peer| bench.shows(peer, 0, 1));
+    for peer in 1..nodes as u32 - 1 {
+        bench.shows(peer, 0, 1);
+    }
     bench.write();
     assert_eq!(receivers(&pushes(bench.run(0))), [nodes as u32 - 1]);
 }

@@ -9,9 +9,11 @@ fn an_echo_acknowledges_despite_missing_newer_changes() {
         bench.write();
         bench.run(200);
         bench.write();
+
         let echo = next(&bench, 1);
         bench.receive(echo);
         bench.policy.flush.dirty = false;
+
         let written = bench.run(A + RTO - 200);
         assert_eq!(asking(&written, Want::Reply).iter().filter(|question| question.at_ms < 1_940).count(), asked);
     }
@@ -74,11 +76,14 @@ fn the_echo_of_a_later_message_shows_that_entries_were_lost() {
         let mut bench = bench(2, 0, off);
         bench.write();
         bench.run(100);
+
         let question = next_with(&bench, 1, |control| control.echoed = None);
         assert_eq!(bench.receive(Observed { want: Want::Reply, ..question }).len(), 1);
         bench.run(50);
+
         let later = next(&bench, 1);
         bench.receive(later);
+
         let written = bench.run(T);
         let repeated = written.iter().filter(|message| message.data).count();
         assert_eq!(repeated, again, "{off:?}");
@@ -89,6 +94,7 @@ fn the_echo_of_a_later_message_shows_that_entries_were_lost() {
 fn retransmissions_back_off_exponentially() {
     for (off, expected) in [(&[][..], &[0, 500, 1_500, 3_500][..]), (&[Rule::Window][..], &[0, 10, 20, 30][..])] {
         let mut bench = bench(2, 0, off);
+
         let mut refilled = Vec::new();
         while refilled.len() < 4 {
             if bench.policy.retransmit(NodeIndex(1), bench.now) {
@@ -96,6 +102,7 @@ fn retransmissions_back_off_exponentially() {
             }
             bench.now = bench.now.plus_ms(10);
         }
+
         assert_eq!(refilled, expected, "{off:?}");
     }
 }
@@ -105,13 +112,16 @@ fn a_full_confirmation_resets_the_retransmission_backoff() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(0);
-    assert!((0..3).all(|_| {
+
+    for _ in 0..3 {
         bench.now = bench.now.plus_ms(5_000);
-        bench.policy.retransmit(NodeIndex(1), bench.now)
-    }));
+        assert!(bench.policy.retransmit(NodeIndex(1), bench.now));
+    }
+
     bench.shows(1, 0, 1);
     let shown = next(&bench, 1);
     bench.receive(shown);
+
     assert!(bench.policy.retransmit(NodeIndex(1), bench.now));
     bench.now = bench.now.plus_ms(500);
     assert!(bench.policy.retransmit(NodeIndex(1), bench.now));

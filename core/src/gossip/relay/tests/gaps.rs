@@ -106,11 +106,13 @@ fn a_gap_request_is_answered_unless_a_response_is_in_flight() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     bench.shows(0, 2, 1);
+
     let ask = |bench: &mut Bench<_>| {
         let question = next_with(bench, 3, |control| control.echoed = None);
         let answers = bench.receive(Observed { want: Want::Gap, ..question });
         to(&answers, 3).iter().filter(|message| message.data).count()
     };
+
     assert_eq!(ask(&mut bench), 1);
     bench.run(200);
     assert_eq!(ask(&mut bench), 0);
@@ -136,12 +138,15 @@ fn replies_within_100_ms_are_coalesced() {
 fn an_idle_node_answers_a_differing_peer_with_a_delta() {
     let mut bench = bench(5, 2, &[]);
     let question = |bench: &Bench<_>| Observed { want: Want::Reply, ..next(bench, 4) };
+
     let busy = question(&bench);
     bench.write();
     assert!(!to(&bench.receive(busy), 4)[0].full, "a busy node should not reply with a full delta");
+
     bench.run(A + 1);
     let quiet = question(&bench);
     assert!(to(&bench.receive(quiet), 4)[0].full);
+
     bench.run(1_000);
     let equal = question(&bench).same_state(true);
     assert!(!to(&bench.receive(equal), 4)[0].full);
@@ -204,9 +209,11 @@ fn a_response_is_in_flight_until_its_timeout_or_echo() {
         let mut bench = bench(4, 2, &[]);
         bench.write();
         bench.shows(0, 2, 1);
+
         let silent = |bench: &Bench<_>| next_with(bench, 3, |control| control.echoed = None);
         let first = Observed { want: Want::Gap, ..silent(&bench) };
         assert!(to(&bench.receive(first), 3)[0].data);
+
         bench.run(ms);
         let second = if echoes { next(&bench, 3) } else { silent(&bench) };
         let answers = bench.receive(Observed { want: Want::Gap, ..second });
@@ -251,12 +258,15 @@ fn a_gap_is_requested_again_when_a_suspected_peer_returns() {
     let mut bench = bench(3, 2, &[]);
     bench.shows(0, 0, 5);
     let gap = |bench: &Bench<_>| next(bench, 0).full(true).behind(true).entries(true);
+
     let first = gap(&bench);
     bench.receive(first);
     run_with(&mut bench, &[1], 10_000);
     assert!(is_suspected(&bench, 0));
+
     let second = gap(&bench);
     let mut sent = bench.receive(second);
     sent.extend(bench.run(A));
+
     assert!(!asking(&to(&sent, 0), Want::Gap).is_empty());
 }

@@ -5,9 +5,13 @@ use super::*;
 #[test]
 fn a_new_incarnation_polls_differing_peers_until_it_converges() {
     let mut bench = bench(9, 8, &[]);
-    (0..9).filter(|peer| *peer != 5).for_each(|peer| bench.shared.agreement.insert(NodeIndex(peer)));
+    for peer in (0..9).filter(|peer| *peer != 5) {
+        bench.shared.agreement.insert(NodeIndex(peer));
+    }
+
     let asked = asking(&bench.run(5_000), Want::Gap);
     assert_eq!((times(&asked), receivers(&asked)), (std::vec![1_000, 3_000], std::vec![5, 5]));
+
     bench.shared.agreement.insert(NodeIndex(5));
     assert!(bench.run(60_000).is_empty());
 }

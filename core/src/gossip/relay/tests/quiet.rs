@@ -220,6 +220,7 @@ fn an_agreeing_relay_is_polled_only_if_no_other_peer_is() {
         let later = bench.now.plus_ms(1_000);
         bench.policy.pull_at = if asks_anybody { later } else { NEVER };
         bench.policy.watch.digest_at = if sends_digests { later } else { NEVER };
+
         bench.policy.request_agreement(&mut bench.shared, bench.now);
         assert_eq!(to(&bench.drain(), 0).len(), asked, "{agrees} {asks_anybody} {sends_digests}");
     }

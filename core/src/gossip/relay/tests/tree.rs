@@ -10,9 +10,11 @@ fn a_root_flushes_to_all_peers_and_other_nodes_to_their_children() {
         bench.receive(child);
         let stranger = next(&bench, 4);
         bench.receive(stranger);
+
         bench.write();
         assert_eq!(receivers(&bench.run(0)), receive, "{off:?}");
     }
+
     let mut root = bench(5, 0, &[]);
     root.write();
     assert_eq!(receivers(&root.run(0)), [1, 2, 3, 4]);
@@ -96,11 +98,13 @@ fn high_jitter_spaces_uplinks_by_a_third_of_an_interval() {
         vary(&mut bench, 0, [100, 300]);
         let down = flush(&bench, 0);
         bench.receive(down);
+
         let mut uplinks = Vec::new();
         for _ in 0..40 {
             uplinks.extend(bench.run(10));
             bench.write();
         }
+
         assert_eq!(times(&uplinks)[..3], *expected, "{off:?}");
     }
 }
@@ -152,6 +156,7 @@ fn uplinks_without_an_rtt_are_limited_until_an_echo() {
 fn new_incarnations_are_batched_into_one_uplink() {
     let mut bench = bench(12, 11, &[]);
     vary(&mut bench, 0, [100, 300]);
+
     let mut uplinks = Vec::new();
     for peer in 1..11 {
         bench.shared.learn_incarnation(NodeIndex(peer), INCARNATION + 1);
@@ -160,6 +165,7 @@ fn new_incarnations_are_batched_into_one_uplink() {
         uplinks.extend(to(&bench.receive(first), 0));
     }
     uplinks.extend(to(&bench.run(T), 0));
+
     assert_eq!(times(&uplinks), [0, 153]);
 }
 
@@ -268,7 +274,10 @@ fn a_new_relay_clears_suspicion_of_nodes_ranked_after_it() {
 #[test]
 fn a_reordered_message_changes_neither_echo_nor_child() {
     let mut bench = bench(4, 2, &[]);
-    let early = next_with(&bench, 3, |control| (control.ord, control.relay) = (7, Some(NodeIndex(2))));
+    let early = next_with(&bench, 3, |control| {
+        control.ord = 7;
+        control.relay = Some(NodeIndex(2));
+    });
     bench.receive(early);
     let late = next_with(&bench, 3, |control| control.ord = 6);
     bench.receive(late);
@@ -344,10 +353,12 @@ fn a_message_from_before_the_rotation_creates_no_child() {
         run_with(&mut bench, &[1, 2], T);
     }
     let turn = bench.policy.turn;
+
     // The message still names this node as the relay.
     let crossing = next_with(&bench, 2, |control| control.turn = turn - 1);
     bench.receive(crossing);
     assert!(!bench.policy.is_target(NodeIndex(2)));
+
     let child = next_with(&bench, 2, |control| control.turn = turn);
     bench.receive(child);
     assert!(bench.policy.is_target(NodeIndex(2)), "n2 should be a child if it names this relay in the current turn");
@@ -361,9 +372,14 @@ fn a_returning_root_restarts_its_flush_count() {
         run_with(&mut bench, &[1], T);
     }
     assert_eq!(bench.policy.turn, 1);
-    let back = next_with(&bench, 1, |control| (control.turn, control.relay) = (2, Some(NodeIndex(0))));
+
+    let back = next_with(&bench, 1, |control| {
+        control.turn = 2;
+        control.relay = Some(NodeIndex(0));
+    });
     bench.receive(back);
     assert!(bench.policy.is_root());
+
     for _ in 0..3 {
         bench.write();
         run_with(&mut bench, &[1], T);
@@ -384,7 +400,10 @@ fn a_root_with_suspects_does_not_rotate() {
 #[test]
 fn a_rotation_is_adopted_from_the_message_that_announces_it() {
     let mut bench = bench(3, 2, &[]);
-    let rotated = next_with(&bench, 0, |control| (control.turn, control.relay) = (1, Some(NodeIndex(1))));
+    let rotated = next_with(&bench, 0, |control| {
+        control.turn = 1;
+        control.relay = Some(NodeIndex(1));
+    });
     bench.receive(rotated);
     assert_eq!(bench.policy.relay, NodeIndex(1));
     let late = next(&bench, 0);
@@ -420,6 +439,7 @@ fn a_flush_to_a_child_is_not_an_uplink() {
     let down = flush(&bench, 0);
     bench.receive(down);
     bench.run(10);
+
     bench.write();
     let written = bench.run(T);
     assert_eq!(times(&to(&written, 3)), [10]);
@@ -439,7 +459,10 @@ fn a_peers_own_change_does_not_trigger_retransmission() {
 fn the_next_root_continues_the_flush_schedule() {
     let mut bench = bench(3, 1, &[]);
     measure(&mut bench, 0, 200);
-    let last = next_with(&bench, 0, |control| (control.turn, control.relay) = (1, Some(NodeIndex(1))));
+    let last = next_with(&bench, 0, |control| {
+        control.turn = 1;
+        control.relay = Some(NodeIndex(1));
+    });
     bench.receive(last);
     assert!(bench.policy.is_root());
     bench.run(10);
@@ -454,10 +477,12 @@ fn a_former_root_aligns_uplinks_with_the_next_roots_flushes() {
         bench.write();
         run_with(&mut bench, &[1, 2], T);
     }
+
     let handed_on_at = bench.ms();
     bench.write();
     run_with(&mut bench, &[1, 2], 100);
     assert_eq!(bench.policy.relay, NodeIndex(1));
+
     bench.write();
     // With an RTT of 10 ms, the flush reaches the next root after 5 ms.
     assert_eq!(times(&to(&bench.run(T), 1)), [handed_on_at + 5 + T - 10 - 33]);
@@ -488,10 +513,12 @@ fn rounds_are_flushes_and_uplinks() {
     root.write();
     root.run(0);
     assert_eq!(root.policy.rounds, 1);
+
     let mut other = bench(3, 2, &[]);
     other.write();
     assert_eq!(other.run(0).len(), 1);
     assert_eq!(other.policy.rounds, 1);
+
     other.write();
     other.policy.round_now(&mut other.shared, &other.rows, other.now);
     assert_eq!(other.policy.rounds, 3, "the uplink and the empty flush should each count as a round");
@@ -532,6 +559,7 @@ fn a_change_missing_only_on_children_does_not_wait_for_the_uplink() {
     let down = flush(&bench, 0);
     bench.receive(down);
     bench.run(10);
+
     bench.write();
     bench.run(40);
     bench.write();
@@ -651,10 +679,13 @@ fn an_overdue_flush_delays_nothing_once_uplinks_are_acked() {
     let down = flush(&bench, 0);
     bench.receive(down);
     bench.run(10);
+
     bench.write();
     assert_eq!(times(&bench.run(435)), [T - 233]);
+
     let echo = next(&bench, 0);
     bench.receive(echo);
+
     bench.run(75);
     bench.write();
     assert_eq!(times(&bench.run(100)), [520]);
@@ -694,8 +725,10 @@ fn a_late_flush_limits_uplinks_to_one_per_interval() {
         let down = flush(&bench, 0);
         bench.receive(down);
         bench.run(10);
+
         bench.write();
         assert_eq!(times(&bench.run(ms - 10)), [T - 233]);
+
         bench.write();
         assert_eq!(times(&bench.run(2 * T))[0], at, "{ms}");
     }
@@ -710,9 +743,11 @@ fn uplinks_are_aligned_if_jitter_is_under_an_eighth_interval() {
         bench.shared.configure(2, Some(interval_ms));
         bench.policy.apply_config(&mut bench.shared, bench.now);
         measure(&mut bench, 0, 50);
+
         let down = next_with(&bench, 0, |control| control.flush_ms = Some(interval_ms));
         bench.receive(down);
         bench.run(10);
+
         bench.write();
         assert_eq!(times(&bench.run(100))[0], at);
     }

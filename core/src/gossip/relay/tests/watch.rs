@@ -121,11 +121,13 @@ fn only_the_first_message_to_a_new_relay_is_urgent() {
     let mut bench = bench_without_pulls(4, 2, &[]);
     bench.write();
     assert_eq!(to(&bench.run(T + 2 * RTO), 1).len(), 1);
+
     measure(&mut bench, 1, 200);
     bench.run(200);
     let down = flush(&bench, 1);
     bench.receive(down);
     let heard_at = bench.ms();
+
     bench.run(10);
     bench.write();
     assert_eq!(times(&to(&bench.run(T), 1)), [heard_at + T - 200 - 33]);
@@ -135,14 +137,18 @@ fn only_the_first_message_to_a_new_relay_is_urgent() {
 fn a_new_relay_is_assumed_to_have_the_old_relays_data() {
     for (off, assumed) in [(&[][..], 5), (&[Rule::TakeOver][..], 0)] {
         let mut bench = bench(3, 1, off);
-        (0..5).for_each(|_| bench.change(0, Some(0), Lane::Push));
+        for _ in 0..5 {
+            bench.change(0, Some(0), Lane::Push);
+        }
         bench.shows(0, 0, 5);
+
         bench.write();
         bench.run(T + 2 * RTO - 1);
         bench.now = bench.now.plus_ms(1);
         bench.policy.handle_due_deliveries(&mut bench.shared, &bench.rows, bench.now);
         bench.policy.choose_relay(&mut bench.shared, bench.now);
         assert!(bench.policy.is_root());
+
         let held = bench.policy.assumed_of(&bench.shared, NodeIndex(2));
         assert_eq!(held.frontier(NodeIndex(2), RowId(0), bench.rows.get(RowId(0))), assumed, "{off:?}");
     }
@@ -154,11 +160,15 @@ fn a_relay_change_assumes_nothing_about_suspects() {
     bench.write();
     run_with(&mut bench, &[1], T + 2 * RTO + 100);
     assert!(is_suspected(&bench, 0) && bench.policy.relay == NodeIndex(1));
-    (0..5).for_each(|_| bench.change(3, Some(1), Lane::Push));
+
+    for _ in 0..5 {
+        bench.change(3, Some(1), Lane::Push);
+    }
     bench.shows(1, 3, 5);
     bench.write();
     bench.run(2 * T + 3 * RTO);
     assert!(bench.policy.is_root() && is_suspected(&bench, 0));
+
     let assumed = bench.policy.assumed_of(&bench.shared, NodeIndex(0));
     let frontier = assumed.frontier(NodeIndex(0), RowId(3), bench.rows.get(RowId(3)));
     assert_eq!(frontier, 0, "suspected n0 should not be assumed to have received n1's entries");
@@ -193,13 +203,16 @@ fn a_recovered_suspect_triggers_probes_at_most_every_500_ms() {
     let mut bench = bench(5, 0, &[]);
     bench.write();
     bench.run(A + 2 * RTO);
+
     let first = next(&bench, 1);
     assert_eq!(receivers(&asking(&bench.receive(first), Want::Reply)), [2, 3, 4]);
+
     bench.policy.watch.probe_at = NEVER;
     bench.run(100);
     bench.policy.watch.probe_at = NEVER;
     let second = next(&bench, 2);
     assert!(asking(&bench.receive(second), Want::Reply).is_empty());
+
     bench.policy.watch.probe_at = bench.policy.watch.probed_all_at.plus_ms(500);
     let later = asking(&bench.run(400), Want::Reply);
     assert_eq!((receivers(&later), later[0].at_ms), (std::vec![3, 4], A + 2 * RTO + 500));
@@ -274,7 +287,10 @@ fn a_random_digest_is_answered_with_the_missing_entries() {
 
 /// Delivers a random digest without an echo from node 3.
 fn receive_random(bench: &mut Bench<Relay<Small>>) -> Vec<Message> {
-    let random = next_with(bench, 3, |control| (control.random, control.echoed) = (true, None));
+    let random = next_with(bench, 3, |control| {
+        control.random = true;
+        control.echoed = None;
+    });
     to(&bench.receive(random), 3)
 }
 

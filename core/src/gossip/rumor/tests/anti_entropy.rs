@@ -4,8 +4,9 @@ use super::*;
 
 /// Keeps all peers from becoming distant.
 fn hear_all(bench: &mut Bench<Rumor<Small>>) {
-    (1..=bench.shared.peer_count() as u32)
-        .for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now));
+    for peer in 1..=bench.shared.peer_count() as u32 {
+        bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now);
+    }
 }
 
 /// Runs the timers while all peers answer, and returns the requests.
@@ -108,7 +109,9 @@ fn each_sign_of_a_missed_change_ends_the_patience() {
 fn the_last_rumor_of_a_load_does_not_restore_the_patience() {
     let mut bench = bench(25, &[]);
     bench.start();
-    (2..5).for_each(|peer| bench.change(peer, Some(peer), Lane::Push));
+    for peer in 2..5 {
+        bench.change(peer, Some(peer), Lane::Push);
+    }
     bench.run(50);
     bench.change(1, Some(1), Lane::Push);
     assert!(!questions(bench.run(1_300)).is_empty());
@@ -181,9 +184,11 @@ fn only_the_source_is_polled_during_a_bulk_transfer() {
         bench.start();
         bench.change(3, Some(3), Lane::Push);
         bench.receive(message(3).new_entries(true).truncated(true).entries(true));
+
         let asked = questions(bench.run(4_900));
         assert!(asked.len() > 2 && (asked.len() < 8 || !alone), "{asked:?}");
         assert_eq!(asked.iter().all(|question| question.to == 3), alone, "{off:?}: {asked:?}");
+
         let later = questions(bench.run(10_000));
         assert!(later.iter().any(|question| question.to != 3), "other peers should eventually be polled");
     }
@@ -255,14 +260,23 @@ fn the_pause_between_probes_is_a_quarter_of_the_search_from_1_s_to_30_s() {
 fn every_peer_is_asked_eventually_even_if_it_agrees_and_was_never_heard() {
     let mut bench = bench(9, &[]);
     bench.start();
+
     // Peers 1 to 4 are neighbours, 5 and 6 have not been tried, and 7 and 8 are out of range. Only 8 does not agree.
-    (1..8).for_each(|peer| bench.shared.agreement.insert(NodeIndex(peer)));
-    (7..9).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_suspected());
+    for peer in 1..8 {
+        bench.shared.agreement.insert(NodeIndex(peer));
+    }
+    for peer in 7..9 {
+        bench.shared.peers.link_mut(NodeIndex(peer)).mark_suspected();
+    }
+
     let mut asked = Vec::new();
     for _ in 0..60 {
-        (1..5).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now));
+        for peer in 1..5 {
+            bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now);
+        }
         asked.extend(receivers(&questions(bench.run(120_000))));
     }
+
     assert!((1..9).all(|peer| asked.contains(&peer)), "{asked:?}");
 }
 
