@@ -368,8 +368,11 @@ mod tests {
         let mut run = Run::new(Workload::Kv, 2);
         run.ok(0, 300, 301, Call::Delete(1), Answer::Stamp(15));
         write(&mut run, 1, 400, 6, 12);
-        (0..2).for_each(|node| read(&mut run, node, 20_600, 6, 12));
+        for node in 0..2 {
+            read(&mut run, node, 20_600, 6, 12);
+        }
         run.finds("lww", Validity::Invalid, &["n0 shows 6 with timestamp 12 for k1"]);
+
         run.settings.clocks_us = vec![(1, -5)];
         run.is_silent("lww");
     }
@@ -401,6 +404,7 @@ mod tests {
             run.info(0, 100, Call::Delete(1));
             write(&mut run, 0, asked_ms, 5, 10);
             run.ok(0, 20_600, 20_601, Call::KvRead(1), Answer::Missing);
+
             if is_excused {
                 run.is_silent("lww");
             } else {
@@ -455,6 +459,7 @@ mod tests {
         read(&mut run, 0, 20_600, 6, 15);
         read(&mut run, 1, 20_600, 6, 15);
         run.is_silent("lww");
+
         read(&mut run, 1, 20_700, 6, 16);
         let findings = run.findings("lww");
         assert!(
@@ -484,6 +489,7 @@ mod tests {
                 op.outcome = Outcome::Ok { answer: Answer::Missing };
             }
             run.kill(1, 300, &[died], &[]);
+
             if is_excused {
                 run.is_silent("lww");
             } else {
