@@ -35,7 +35,9 @@ fn number_of_nodes(conversation: &str) -> usize {
 /// Feeds a whole conversation and returns all output lines.
 fn answers(conversation: &str) -> Vec<Line> {
     let mut node = Node::spawn(&[]);
-    conversation.lines().for_each(|line| node.send(line));
+    for line in conversation.lines() {
+        node.send(line);
+    }
     let finished = node.finish();
     assert!(finished.status.success(), "{:?}: {}", finished.status, finished.stderr);
     finished.rest
@@ -54,11 +56,15 @@ fn reply_to(lines: &[Line], msg_id: u64) -> &Line {
 fn sample_conversations_get_the_expected_bytes() {
     let conversations = conversations();
     assert_eq!(conversations.len(), 8);
+
     for (file, lines, expected) in conversations {
         let mut node = Node::spawn(&[]);
-        lines.lines().for_each(|line| node.send(line));
+        for line in lines.lines() {
+            node.send(line);
+        }
         let finished = node.finish();
         assert!(finished.status.success(), "{}: {:?}: {}", file.display(), finished.status, finished.stderr);
+
         let printed = String::from_utf8(finished.stdout).unwrap();
         if number_of_nodes(&lines) == 1 {
             assert_eq!(printed, expected, "{}", file.display());
@@ -71,7 +77,10 @@ fn sample_conversations_get_the_expected_bytes() {
 #[test]
 fn a_broadcast_is_acknowledged_and_then_gossiped_to_both_peers() {
     let mut node = Node::spawn(&[]);
-    conversation("gossip-fanout/01.in.jsonl").lines().for_each(|line| node.send(line));
+    for line in conversation("gossip-fanout/01.in.jsonl").lines() {
+        node.send(line);
+    }
+
     let expected = [
         r#"{"src": "n1", "dest": "c0", "body": {"type": "init_ok", "in_reply_to": 1, "msg_id": 0}}"#,
         r#"{"src": "n1", "dest": "c1", "body": {"type": "broadcast_ok", "in_reply_to": 2, "msg_id": 1}}"#,
@@ -80,6 +89,7 @@ fn a_broadcast_is_acknowledged_and_then_gossiped_to_both_peers() {
         assert_eq!(node.reply().text, expected);
         assert!(node.peer_lines.is_empty(), "no gossip should precede the reply: {:#?}", node.peer_lines);
     }
+
     node.wait_for_peer_lines(2);
     assert_is_gossip_of_42_to_both_peers(&node.peer_lines[..2]);
 }
