@@ -135,17 +135,17 @@ fn run_seed(seed: u64, cuts: &mut u64) {
         apply(&mut file, &crash.unsynced);
         let disk = MemoryDisk::new(file);
         let mut log = open(&disk).unwrap();
-        let mut durable = history.check(&log, crash.progress);
-        disk.mark(Progress { durable, is_in_flight: false });
-        history.records.truncate(durable);
-        history.first.truncate(durable);
+        let recovered = history.check(&log, crash.progress);
+        disk.mark(Progress { durable: recovered, is_in_flight: false });
+        history.records.truncate(recovered);
+        history.first.truncate(recovered);
 
-        for _ in 0..rng.random_range(1..8) {
+        let appends: u32 = rng.random_range(1..8);
+        for durable in recovered..recovered + appends as usize {
             let Append { number, bytes, forget_before } = history.add(&mut rng);
             disk.mark(Progress { durable, is_in_flight: true });
             log.append(number, &bytes, forget_before).unwrap();
-            durable += 1;
-            disk.mark(Progress { durable, is_in_flight: false });
+            disk.mark(Progress { durable: durable + 1, is_in_flight: false });
         }
         drop(log);
 
