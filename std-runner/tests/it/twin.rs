@@ -366,7 +366,7 @@ fn every_workload_reads_and_adds_alike() {
     for strategy in ["rumor", "relay"] {
         let mut conversation = Conversation::of(1);
         conversation.ask(r#""type":"broadcast","message":1"#);
-        conversation.ask(r#""type":"configure","strategy":"relay"#);
+        conversation.ask(r#""type":"configure","strategy":"relay""#);
         conversation.read_state();
         assert_same_bytes(&["--strategy", strategy], &conversation.lines, strategy);
     }
