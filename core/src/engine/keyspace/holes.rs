@@ -12,7 +12,7 @@
 //! | record version 3 | `journal/keyspace.rs` |
 
 use super::peers::Repair;
-use super::{BATCH_SIZE, Context, Engine, NEVER};
+use super::{BATCH_SIZE, Context, Engine, NEVER, SkipKind};
 use crate::causality::{Range, Row};
 use crate::id::NodeIndex;
 use crate::journal::keyspace::closing;
@@ -30,16 +30,6 @@ impl<S: Storage> Skips<S> {
     pub(super) fn new(limits: &Limits) -> Self {
         Self { ranges: S::PerKey::with_limit(limits.keys) }
     }
-}
-
-/// What the sender of a skip knows about its dots.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::engine) enum SkipKind {
-    /// Their entries were superseded or deleted.
-    #[default]
-    Dead,
-    /// They are holes of the sender.
-    Hole,
 }
 
 impl<S: Product> Context<'_, S> {

@@ -52,7 +52,6 @@ use crate::replicated::{Product, Replica};
 use crate::storage::{Limits, Storage};
 use crate::time::{Instant, Now};
 use check_in::CheckIn;
-pub(super) use holes::SkipKind;
 use holes::Skips;
 use inquiry::Inquiry;
 use peers::{Peer, Peers};
@@ -75,6 +74,16 @@ const NEVER: Instant = Instant::from_micros(u64::MAX);
 const BATCH_SIZE: usize = 512;
 /// A step also ends once its entries have this many bytes of strings, because each string is hashed.
 const BATCH_BYTES: usize = 512 << 10;
+
+/// What the sender of a skip knows about its dots.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum SkipKind {
+    /// Their entries were superseded or deleted.
+    #[default]
+    Dead,
+    /// They are holes of the sender.
+    Hole,
+}
 
 /// Counters of the deletion protocol from feature level 1 on. They start at 0 with each process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
