@@ -85,7 +85,8 @@ impl Site {
     /// Starts a node as a `StatefulSet` does.
     fn start_on_disk(&self, name: &str, port: u16) -> Node {
         self.start_with(name, port, "peers", |config| {
-            (config.disk, config.evict_after) = (Disk::new(Some(self.folder.clone())), Some(MINUTE));
+            config.disk = Disk::new(Some(self.folder.clone()));
+            config.evict_after = Some(MINUTE);
         })
     }
 

@@ -372,7 +372,8 @@ async fn the_first_node_counts_without_its_seeds_and_merges_later() {
     let (cluster, clock) = (Cluster::default(), Clock::simulated(in_seconds(0)));
     let start = |name| {
         cluster.start_with(name, &["n1", "n2"], |config| {
-            (config.clock, config.core.config.incarnation) = (clock, clock.wall_us());
+            config.clock = clock;
+            config.core.config.incarnation = clock.wall_us();
             config.core.feature_level = 2;
         })
     };
