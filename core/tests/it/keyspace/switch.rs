@@ -92,6 +92,31 @@ fn a_member_that_is_down_blocks_the_switch_until_it_is_removed() {
 }
 
 #[test]
+fn a_late_announcement_of_a_member_that_was_rolled_back_causes_no_switch() {
+    let mut sim = mixed(Strategy::Rumor, Form::Json);
+    let earlier = sim.member(2).incarnation();
+    sim.restart(2);
+    sim.fall_silent(60_000);
+
+    let announce_level_2 = |sim: &mut Sim, incarnation: u64| {
+        let body = serde_json::json!({"type": "gossip", "inc": incarnation, "digest": {"~level@1": 0, "~level@2": 0}});
+        let line = serde_json::json!({"src": "n2", "dest": "n0", "body": body});
+        sim.deliver(0, line.to_string().as_bytes()).unwrap();
+    };
+
+    // A switch would cut off the running process, which is limited to level 0.
+    announce_level_2(&mut sim, earlier);
+    sim.put(1, 0, None);
+    sim.run_for_ms(60_000);
+    assert_eq!(levels(&sim), [0; 3]);
+
+    // The same message counts if it comes from the running process.
+    let current = sim.member(2).incarnation();
+    announce_level_2(&mut sim, current);
+    assert_eq!(sim.member(0).supported_level(NodeIndex(2)), Some(2));
+}
+
+#[test]
 fn a_member_that_blocks_the_switch_is_asked_ever_less_often() {
     for strategy in Strategy::ALL {
         let mut sim = mixed(strategy, Form::Json);

@@ -9,6 +9,7 @@ mod model;
 mod one_node;
 mod ordinary;
 mod renewals;
+mod returns;
 mod schedules;
 mod sorted;
 mod transactions;

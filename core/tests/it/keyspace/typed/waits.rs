@@ -9,7 +9,7 @@ fn set_disk_condition(sim: &mut Sim, at: usize, condition: Condition) {
 }
 
 /// Node 0 deletes key 0, and then so many others that a store of 200 keys evicts the first tombstone.
-fn delete_and_evict_the_tombstone(sim: &mut Sim) {
+pub(super) fn delete_and_evict_the_tombstone(sim: &mut Sim) {
     sim.delete(0, 0);
     for key in 100..350 {
         sim.run_for_ms(20);
@@ -35,7 +35,7 @@ fn fill_with_long_values(sim: &mut Sim, at: usize) {
 }
 
 /// Three nodes with space for 1,000 keys, except that node 2 has space for `keys`.
-fn with_a_smaller_node(keys: usize) -> Sim {
+pub(super) fn with_a_smaller_node(keys: usize) -> Sim {
     let mut sim = Sim::three(Strategy::Rumor, 1_000);
     sim.options[2] = options(Strategy::Rumor, keys);
     sim.restart(2);
