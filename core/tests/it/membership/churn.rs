@@ -163,8 +163,14 @@ impl Churn {
         };
 
         if self.config.durable {
-            // Acknowledged writes are on disk.
+            // Only acknowledged changes have to survive, and those are on disk. After a restart, a change also waits
+            // up to a second for the peers' answers.
             self.cluster.run_for_ms(5 * DISK_MS);
+            let is_saved = |cluster: &Sim| cluster.node(at).member().unwrap().replica().staged() == 0;
+            if !is_saved(&self.cluster) {
+                let has_saved = run_until(&mut self.cluster, DISK_MS, 2_000, is_saved);
+                assert!(has_saved, "n{at} should have saved its changes\n{}", self.cluster.summary());
+            }
         }
 
         let is_removed = self.rng.random_range(0..2) == 0;

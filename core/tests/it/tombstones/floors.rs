@@ -240,6 +240,8 @@ struct Write {
     /// Whether any node stored this write, and whether any node stored a value of the key, before time advanced.
     was_held: bool,
     was_there: bool,
+    /// Whether this write, or an earlier one of the key that is lost, has replaced a value on some node.
+    has_replaced: bool,
     /// Whether the write was once deleted on all nodes, and some node still knows that.
     is_gone: bool,
 }
@@ -298,6 +300,10 @@ impl Run {
     }
 
     fn write(&mut self, at: usize, key: i64) {
+        let had_value = self.world.sim.node(at).store().map.get(Value::Int(key)).is_some();
+        let is_lost = |write: &Write| !self.world.sim.nodes().any(|node| write.is_held_by(node));
+        let follows_lost_replacement = self.writes.get(&key).is_some_and(|last| last.has_replaced && is_lost(last));
+
         let Some(dot) = self.world.write(at, key) else { return };
         let node = self.world.sim.node(at);
         let (author, epoch) = node.replica().causality.name(dot.row);
@@ -313,6 +319,7 @@ impl Run {
                 seq: dot.seq,
                 was_held: false,
                 was_there: false,
+                has_replaced: had_value || follows_lost_replacement,
                 is_gone: false,
             };
             self.writes.insert(key, write);
@@ -357,16 +364,27 @@ impl Run {
             write.is_gone &= sim.nodes().any(|node| write.is_gone_at(node));
         }
 
+        let nodes_with_older_value = |write: &Write| -> Vec<usize> {
+            (0..sim.len()).filter(|at| write.is_there_at(sim.node(*at)) && !write.is_held_by(sim.node(*at))).collect()
+        };
+        let outdated: Vec<_> = writes.values().map(nodes_with_older_value).collect();
+
         sim.run_for_ms(ms);
 
-        for write in writes.values_mut() {
+        for (write, outdated) in writes.values_mut().zip(outdated) {
+            write.has_replaced |= outdated.iter().any(|at| write.is_held_by(sim.node(*at)));
+
             let key = write.key;
             let now_ms = sim.now_us() / 1_000;
             if key >= 0 && write.was_held && !sim.nodes().any(|node| write.is_held_by(node)) {
                 return Err(format!("key {key} is lost at {now_ms} ms"));
             }
             if key >= 0 && write.was_there && !sim.nodes().any(|node| write.is_there_at(node)) {
-                return Err(format!("all values of key {key} are lost at {now_ms} ms"));
+                if !write.has_replaced {
+                    return Err(format!("all values of key {key} are lost at {now_ms} ms"));
+                }
+                // See docs/internals/level-0.md#deletion.
+                println!("Documented limit: a value of key {key} is lost with the write that replaced it");
             }
             if write.is_gone && !sim.nodes().any(|node| write.is_gone_at(node)) {
                 return Err(format!("key {key} is back at {now_ms} ms"));
