@@ -12,6 +12,7 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
+use rumormill_core::replicated::{Fill, StoreFill};
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::COUNTER_DATABASE;
 use rumormill_core::{DeletionStats, Member, Now, Stats};
@@ -19,7 +20,6 @@ use rumormill_core::{DeletionStats, Member, Now, Stats};
 use crate::counts::Counts;
 use crate::handle::Handle;
 use crate::keyspace::Sizes;
-use crate::memory::eviction::Policy;
 use crate::replica::OpError;
 
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -133,12 +133,11 @@ pub fn tables(member: &Member<Heap>) -> Vec<Table> {
         Table { name: "set_text_bytes", free: store.set.text_room(), size: limits.set_text_bytes },
     ];
 
-    let names = ["store_keys", "store_text_bytes", "store_memory_bytes"];
-    for (name, usage) in names.into_iter().zip(store.map.live_use()) {
-        if let Some((used, size)) = usage {
-            tables.push(Table { name, free: size.saturating_sub(used), size });
-        }
-    }
+    let StoreFill { entries, text_bytes, memory_bytes, .. } = store.map.live_fill();
+    let table = |name, fill: Fill| Table { name, free: fill.limit.saturating_sub(fill.used), size: fill.limit };
+    tables.push(table("store_keys", entries));
+    tables.push(table("store_text_bytes", text_bytes));
+    tables.extend(memory_bytes.map(|fill| table("store_memory_bytes", fill)));
     tables
 }
 
@@ -153,7 +152,7 @@ pub(crate) fn database_sizes(member: &Member<Heap>, now: Now) -> Vec<usize> {
 /// The replica task did not answer.
 pub async fn render(handle: &Handle) -> Result<String, OpError> {
     let sizes = handle.sizes().await?;
-    let evicts_keys = handle.0.eviction != Policy::NoEviction;
+    let evicts_keys = handle.evicts_keys();
     let (stats, tables, keys, deletion) = handle
         .read(move |member, now| {
             (member.stats(), tables(member), database_sizes(member, now), Deletion::of(member, evicts_keys))

@@ -380,7 +380,7 @@ impl<V: DeserializeOwned + 'static> Source<Change<V>> for Changes<V> {
         }
 
         loop {
-            self.has_all_keys = self.has_all_keys || self.handle.0.has_disk || self.has_caught_up_with_members();
+            self.has_all_keys = self.has_all_keys || self.handle.has_disk() || self.has_caught_up_with_members();
             if let Some((key, value, version)) = self.watch.next(self.handle.index(), self.has_all_keys) {
                 let key = &key[self.watch.name().len()..];
                 let value = value.map(|value| read(key, &value)).transpose();

@@ -102,7 +102,7 @@ pub(crate) struct Shared {
     pub(crate) events: broadcast::Sender<Arc<str>>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) messenger: Arc<Messenger>,
-    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end reports it"))]
+    #[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "only the metrics and the front ends report it"))]
     pub(crate) eviction: Policy,
     /// Only the LRU policies have it.
     pub(crate) access_times: Option<Arc<AccessTimes>>,
@@ -144,7 +144,11 @@ impl Handle {
         self.0.eviction
     }
 
-    #[cfg(feature = "redis")]
+    #[cfg(feature = "metrics")]
+    pub(crate) fn evicts_keys(&self) -> bool {
+        self.0.eviction != Policy::NoEviction
+    }
+
     pub(crate) fn has_disk(&self) -> bool {
         self.0.has_disk
     }

@@ -15,6 +15,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use http_body_util::BodyExt as _;
 use rumormill_core::Bound;
+use rumormill_core::replicated::Fill;
 use rumormill_core::typed::{Key, Kind};
 use serde_json::json;
 use tokio::sync::OwnedMutexGuard;
@@ -349,17 +350,17 @@ impl Upload {
 
     /// The first limit of the store that `needed` would exceed.
     async fn full_table(&self, needed: Charges) -> Result<Option<Bound>, OpError> {
-        let [entries, text, memory] = self.app.handle.read(|member, _| member.store().map.live_use()).await?;
-        let exceeded_limit = |table: Option<(usize, usize)>, needed: usize| {
-            let (used, limit) = table?;
+        let store = self.app.handle.read(|member, _| member.store().map.live_fill()).await?;
+        let exceeded_limit = |Fill { used, limit, .. }: Fill, needed: usize| {
             let is_full = needed > 0 && used + needed > limit - limit / MARGIN;
             is_full.then_some(limit)
         };
 
-        if let Some(limit) = exceeded_limit(entries, needed.entries) {
+        if let Some(limit) = exceeded_limit(store.entries, needed.entries) {
             return Ok(Some(Bound::Keys(limit)));
         }
-        let limit = exceeded_limit(text, needed.text_bytes).or_else(|| exceeded_limit(memory, needed.memory_bytes));
+        let limit = exceeded_limit(store.text_bytes, needed.text_bytes)
+            .or_else(|| exceeded_limit(store.memory_bytes?, needed.memory_bytes));
         Ok(limit.map(Bound::StoreText))
     }
 

@@ -20,7 +20,6 @@ use super::{App, Reply};
 use crate::counts::Counts;
 use crate::keyspace::{Group, Sizes, Usage};
 use crate::memory::LEVEL_2_ENTRY_BYTES;
-use crate::memory::eviction::Policy;
 use crate::memory::size::format_size;
 use crate::metrics::{self, Table};
 use crate::peers::ConnectionInfo;
@@ -147,7 +146,7 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
     let older_member = app.handle.status().older_member().map(|(name, _)| name);
     let connections = app.handle.connections().await?;
     let is_embedded = app.handle.index().stores_values();
-    let evicts_keys = app.handle.0.eviction != Policy::NoEviction;
+    let evicts_keys = app.handle.evicts_keys();
     let sizes = app.handle.sizes().await?;
     let not_ready = app.handle.readiness().await.err().map(|why| why.to_string());
     let clock_ahead_s = app.handle.status().peers().clock_ahead_s;

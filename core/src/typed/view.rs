@@ -261,8 +261,7 @@ impl<'a, S: Storage> View<'a, S> {
     /// The bytes of the memory budget that live data uses, and its limit. `None` without a budget.
     #[must_use]
     pub fn memory(&self) -> Option<(usize, usize)> {
-        let [_, _, memory] = self.map.live_use();
-        memory
+        self.map.live_fill().memory_bytes.map(|fill| (fill.used, fill.limit))
     }
 
     /// The number of slots, for [`View::key_in`].

@@ -11,7 +11,7 @@ use crate::storage::Storage;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purge {
     Now,
-    /// Keeps this tombstone, and goes on with the next.
+    /// Keeps this tombstone, and continues with the next.
     Skip,
     /// Keeps this tombstone and all later ones.
     Stop,
@@ -84,7 +84,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The dot of the tombstone in a slot, and its place in the queue.
-    fn queued_tombstone(&self, at: u32) -> Option<(Dot, Place)> {
+    pub(super) fn queued_tombstone(&self, at: u32) -> Option<(Dot, Place)> {
         let slot = self.slots.get(at as usize)?;
         let Stored::Nothing(place) = slot.value else { return None };
         Some((Dot { row: slot.row(), seq: slot.link.seq }, place))

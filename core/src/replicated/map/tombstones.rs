@@ -1,6 +1,6 @@
 //! The tombstone queue, and the GC watermark that remains after tombstones are purged.
 
-use super::{Decoded, LwwMap, Slot, Stored};
+use super::{Decoded, LwwMap};
 use crate::causality::{Causality, Entry};
 use crate::id::Value;
 use crate::storage::Storage;
@@ -33,8 +33,7 @@ impl<S: Storage> LwwMap<S> {
     /// The slot of the oldest tombstone, and its era.
     pub(crate) fn oldest_tombstone(&self) -> Option<(u32, u32)> {
         let at = self.tombstones.first;
-        let era = |slot: &Slot<_>| if let Stored::Nothing(place) = slot.value { Some(place.era) } else { None };
-        let oldest = self.slots.get(at as usize).and_then(era).map(|era| (at, era));
+        let oldest = self.queued_tombstone(at).map(|(_, place)| (at, place.era));
 
         #[cfg(feature = "alloc")]
         if let Some(packed) = self.keyspace_reader().and_then(|reader| reader.record(reader.packed.oldest_tombstone()?))
