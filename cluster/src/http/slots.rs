@@ -127,7 +127,7 @@ impl Timer for HeaderTimer {
     }
 }
 
-/// Gives a future the trait that hyper asks for.
+/// Adapts a future to the trait that hyper requires.
 struct HeaderWait(Pin<Box<dyn Future<Output = ()> + Send + Sync>>);
 
 impl Future for HeaderWait {

@@ -9,6 +9,9 @@
 //!
 //! The allocator keeps the memory of small objects, and the store cannot reuse it. Scripts, indexes, lists and the
 //! history of watches therefore share one allowance that fits beside a full store, even while the store is empty.
+//!
+//! The fractions are tuned margins, and no data depends on them. A share that is too large lets the process exceed the
+//! ceiling, and one that is too small makes requests wait or fail. `testing/campaigns/service/memory` measures both.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -37,6 +40,10 @@ const STAGED_ITEM_BYTES: usize = 128;
 const TRANSIENT_COPIES: usize = 2;
 /// The copies that a write with a disk makes of a binary value, rounded up.
 pub(super) const WRITE_COPIES: usize = 5;
+/// One part in this many of the budget is a margin for the overhead that grows with the store.
+const OVERHEAD_PARTS: usize = 64;
+/// The buffers of ordinary traffic, in which no value is large.
+const ORDINARY_BYTES: usize = 2 * MIB;
 
 fn base64_len(bytes: usize) -> usize {
     bytes.div_ceil(3) * 4
@@ -95,48 +102,61 @@ struct Shares {
 
 impl Shares {
     fn of(memory: &Memory, usage: Usage) -> Self {
+        // A client can send the largest allowed value at any time. Messages only have to fit what is stored.
         let value = memory.value_bytes_max();
         let entry = usage.largest_entry.max(MIB);
-        let message = base64_len(entry) + 2 * MIB;
+        let message = base64_len(entry) + ORDINARY_BYTES;
 
         // Data and the overhead of the process come first, and then the minimums of the running command and the peers.
+        // Peers need one message in each direction, or two nodes that send to each other would deadlock.
         let kept_by_allocator = (CODE_BYTES + usage.unexplained).saturating_sub(FIXED_BYTES);
-        let overhead = FIXED_BYTES + kept_by_allocator + memory.bytes / 64;
+        let overhead = FIXED_BYTES + kept_by_allocator + memory.bytes / OVERHEAD_PARTS;
         let spare = memory.ceiling().saturating_sub(overhead + usage.data);
         let workspace_min = WRITE_COPIES * value + 4 * MIB;
         let peers_min = if usage.has_peers { 2 * message } else { 0 };
         let rest = spare.saturating_sub(workspace_min + peers_min);
 
-        // The pools grow into the rest. A request and a reply still fit if the allocator keeps a lot.
+        // The clients' minimum fits a request, a reply and one more value of the largest size. That third value gives
+        // way once the allocator keeps more than a twelfth of the budget.
+        let kept_in_excess = kept_by_allocator.saturating_sub(memory.bytes / 12);
+        let clients_min = 3 * value + ORDINARY_BYTES - kept_in_excess.min(value);
+
+        // The pools grow into the rest, the clients' first. The peers get half of what is left, so that the running
+        // command and the indexes can grow too.
         let pool_max = (memory.bytes / 4).max(16 * MIB);
-        let clients_min = 3 * value + 2 * MIB - kept_by_allocator.saturating_sub(memory.bytes / 12).min(value);
         let clients_capacity = rest.min(pool_max).max(clients_min);
         let peers_capacity = 2 * message + (rest.saturating_sub(clients_capacity) / 2).min(pool_max);
 
         // While messages and staged changes occupy memory, a pool withholds the capacity that is not actually free.
+        // It always leaves space for small reservations, and withholds no more than those large uses occupy.
         let transient = TRANSIENT_COPIES * base64_len(usage.largest_entry);
         let in_flight = usage.staged + usage.peers;
         let free = spare.saturating_sub(transient + usage.clients + in_flight);
         let clients = PoolShare {
             capacity: clients_capacity,
-            // An import has its value in base64.
+            // Each direction fits one value with its command, and in a large pool also an import, which is in base64.
             guaranteed: (clients_capacity / 5).clamp(value, base64_len(value)) + MIB / 4,
             withheld: clients_capacity.saturating_sub(usage.clients + free.max(MIB)).min(above_ordinary(in_flight)),
         };
         let peers = PoolShare {
             capacity: peers_capacity,
             guaranteed: message,
-            withheld: peers_capacity.saturating_sub(usage.peers + free.max(2 * MIB)).min(above_ordinary(usage.staged)),
+            withheld: peers_capacity
+                .saturating_sub(usage.peers + free.max(ORDINARY_BYTES))
+                .min(above_ordinary(usage.staged)),
         };
 
         // Other small objects take at most half of the allowance from each use.
         let allowance = (memory.bytes / 4).min(OBJECT_BYTES).max(memory.bytes / 8);
         let objects_beside = |others: usize| allowance - (usage.changelog + usage.lists + others).min(allowance / 2);
+
+        // The history of watches shrinks with the free memory, but keeps a quarter, so that watches can still resume.
         let history = memory.buffer_bytes();
         let changelog =
             (rest / 4).min((allowance / 2).saturating_sub(usage.indexes + usage.lists)).clamp(history / 4, history);
 
-        // The running command and the indexes share what is idle.
+        // The running command and the indexes share what is idle. The command's minimum yields to large messages and
+        // staged changes, but a small command always fits.
         let idle = spare.saturating_sub(transient + usage.clients + usage.staged + usage.peers.max(peers_min));
         let floor = workspace_min.saturating_sub(above_ordinary(in_flight)).max(2 * MIB);
         let workspace_bytes = idle.max(floor);
@@ -146,7 +166,9 @@ impl Shares {
             object_bytes: objects_beside(above_ordinary(usage.clients)),
             is_reduced: workspace_bytes < workspace_min,
         };
-        // A write that is not a Redis command cannot wait for indexes to be dropped.
+
+        // A write that is not a Redis command cannot wait for indexes to be dropped, so its copies stay free. Indexes
+        // may still take most of the command's minimum, or a full store would have to scan its collections.
         let indexes = idle
             .saturating_sub(WRITE_COPIES * entry)
             .max((floor / 4 * 3).saturating_sub(transient))
@@ -158,7 +180,7 @@ impl Shares {
 
 /// The bytes beyond ordinary traffic, which is part of the fixed memory.
 fn above_ordinary(bytes: usize) -> usize {
-    bytes.saturating_sub(2 * MIB)
+    bytes.saturating_sub(ORDINARY_BYTES)
 }
 
 /// What the process had allocated at one time, in bytes.

@@ -9,7 +9,7 @@
 //! Nodes use a few KB of fixed storage, which makes them cheap to copy. They have the usual rules and options but
 //! smaller capacities. A sample of trails is rerun on the heap and must produce the same output.
 //!
-//! Some documented limits let a write survive its deletion. The search recognizes them by their causes, and goes on
+//! Some documented limits let a write survive its deletion. The search recognizes them by their causes, and continues
 //! (`limit`).
 //!
 //! # State equivalence

@@ -308,6 +308,9 @@ impl<S: Product> Context<'_, S> {
         if check_in.is_unreachable() {
             check_in.unreachable_since = None;
             self.gossip.reset_window(from, self.now);
+
+            // The member may store the entries of holes, and can confirm what was parked. A check-in that only
+            // unreachable members have blocked would be followed by the next only after `BLOCKED_PERIODS`.
             self.restart_check_in();
         }
     }
