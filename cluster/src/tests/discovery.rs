@@ -112,8 +112,10 @@ async fn one_cluster(nodes: &[&Node], values: &[i64]) {
     let mut names: Vec<_> = nodes.iter().map(|node| node.handle.name()).collect();
     names.sort_unstable();
     let started = Instant::now();
+
     loop {
-        let (mut identities, mut is_done) = (BTreeSet::new(), true);
+        let mut identities = BTreeSet::new();
+        let mut is_done = true;
         for node in nodes {
             let peers = Arc::clone(&node.handle.status().peers().peers);
             let ready = peers.values().filter(|peer| peer.is_ready()).filter_map(|peer| peer.metadata.clone());
@@ -121,9 +123,12 @@ async fn one_cluster(nodes: &[&Node], values: &[i64]) {
             is_done = is_done && node.values().await == values;
             identities.extend(ready.map(|metadata| metadata.cluster_ids.clone()));
         }
+
+        // All peers have to report the same cluster id.
         if is_done && identities.len() == 1 && !identities.contains(&BTreeSet::new()) {
             return;
         }
+
         let state = || nodes.iter().map(|node| (node.members(), node.handle.status().readiness())).collect::<Vec<_>>();
         assert!(started.elapsed() < 5 * MINUTE, "{identities:?} {:#?}", state());
         sleep(SECOND / 2).await;
@@ -138,10 +143,15 @@ async fn start_together(seed: u64) {
     let site = Site::new("together");
     *site.faults() = Faults { random_state: seed, ..Faults::default() };
     let random = |max| site.faults().random(max);
-    let (loss_percent, lookup_ms, cache_ms) = (5 + random(25), 1_000 + random(8_000), random(1) * 30_000);
-    let (count, spread_ms) = (2 + seed as u16 % 6, random(1) * 3_000);
+    let loss_percent = 5 + random(25);
+    let lookup_ms = 1_000 + random(8_000);
+    let cache_ms = random(1) * 30_000;
+    let count = 2 + seed as u16 % 6;
+    let spread_ms = random(1) * 3_000;
     println!("seed {seed}: {count} nodes, {loss_percent} % loss, lookups {lookup_ms} ms, cache {cache_ms} ms");
     *site.faults() = Faults { random_state: !seed, loss_percent, lookup_ms, cache_ms, ..Faults::default() };
+
+    // The name may still have stale addresses. Each node starts, and is published, at a random time.
     site.publish("peers", &[101, 102][..random(2) as usize]);
     let start = async |port: u16| {
         let name = format!("web-{:05x}{port}", random(0xf_ffff));
@@ -158,6 +168,7 @@ async fn start_together(seed: u64) {
         };
         tokio::join!(publish, run).1
     };
+
     let nodes = join_all((1..=count).map(start)).await;
     one_cluster(&nodes.iter().collect::<Vec<_>>(), &(1..=count.into()).collect::<Vec<_>>()).await;
 }
@@ -306,14 +317,19 @@ async fn a_replaced_node_that_is_the_only_seed_is_not_ready_while_empty() {
         when_ready(&b).await;
         b.add(2).await;
         one_cluster(&[&a, &b], &[2]).await;
+
         site.kill(&a).await;
         sleep(MINUTE).await;
+
+        // The replacement has another address, and only itself as a seed.
         let a = site.start("a", 3, seeds.split(' ').next().unwrap());
         let publish = async {
             sleep(published_after * SECOND).await;
             site.publish("first", &[3]);
         };
-        assert_eq!(tokio::join!(when_ready(&a), publish).0, (2, vec![2]), "{seeds} {published_after}");
+        let (when_first_ready, ()) = tokio::join!(when_ready(&a), publish);
+
+        assert_eq!(when_first_ready, (2, vec![2]), "{seeds} {published_after}");
     }
 }
 
@@ -393,10 +409,13 @@ async fn departures_shrink_the_write_majority_but_crashes_do_not() {
         let nodes = [("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5)].map(start);
         one_cluster(&nodes.each_ref(), &[]).await;
         let required = Required::Majority(nodes[0].handle.majority());
+
         for node in &nodes[2..] {
             node.supervisor.shut_down(how);
         }
         join_all(nodes[2..].iter().map(|node| node.handle.status().stopped())).await;
+
+        // The outcome is the number of members that store the write, and the number that is required.
         let receipt = nodes[0].handle.execute(Op::CounterAdd { name: "jobs".into(), delta: 1 }).await.unwrap();
         let outcome = nodes[0].handle.await_required(receipt, required, Instant::now() + 4 * SECOND).await;
         assert_eq!(outcome, expected, "{how:?}");

@@ -233,15 +233,19 @@ async fn a_cluster_gets_an_id_once_all_members_are_connected() {
     for node in site.form(names, 1).await {
         site.kill(&node).await;
     }
+
+    // Without this file, the directories are those of a cluster that has no id.
     let file = |name: &str| site.folder.join(name).join("cluster.json");
     for name in names {
         std::fs::remove_file(file(name)).unwrap();
     }
     let ids =
         |name| serde_json::from_slice::<serde_json::Value>(&std::fs::read(file(name)).unwrap()).unwrap()["ids"].take();
+
     let _first = ["n1", "n2"].map(|name| site.start_on_disk(name, &[]));
     sleep(10 * SECOND).await;
     assert_eq!(ids("n1"), json!([]));
+
     let _last = site.start_on_disk("n3", &[]);
     sleep(10 * SECOND).await;
     assert_eq!(ids("n1").as_array().unwrap().len(), 1);
@@ -293,6 +297,8 @@ async fn returning_removed_members_do_not_vouch_for_each_other() {
     for (second_seeds, outage) in [(&["n4"][..], 0), (&["n4"], 10), (&[], 0), (&[], 10)] {
         let site = Site::new("returners");
         let [one, two, three] = site.form(["n1", "n2", "n3"], 1).await;
+
+        // A newcomer takes over, and removes all three founders.
         site.kill(&one).await;
         site.kill(&two).await;
         let four = site.start_on_disk("n4", &["n3"]);
@@ -302,6 +308,8 @@ async fn returning_removed_members_do_not_vouch_for_each_other() {
             assert_eq!(four.ask(json!({"type": "remove", "node_id": name})).await["type"], "remove_ok");
         }
         four.add(2).await;
+
+        // Two of them return, and at first reach only each other.
         site.cluster.network.set_latency(SECOND / 100);
         site.cluster.network.cut_off(key("n4"));
         let returners = [site.start_on_disk("n1", &["n4"]), site.start_on_disk("n2", second_seeds)];
@@ -310,6 +318,7 @@ async fn returning_removed_members_do_not_vouch_for_each_other() {
             site.cluster.network.heal(key("n4"));
         };
         let (values, ()) = tokio::join!(futures_util::future::join_all(returners.iter().map(values_when_ready)), heal);
+
         assert_eq!(values, [[1, 2]; 2], "{second_seeds:?}, {outage} s");
     }
 }

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::support::{Node, SECRET, TIMEOUT, until};
 
-/// The most memory that an attack may cost.
+/// The maximum memory that an attack may cost.
 const ATTACK_BYTES_MAX: u64 = 40_000_000;
 
 #[track_caller]

@@ -120,6 +120,8 @@ fn null_optional_gossip_fields_are_absent() {
 #[test]
 fn a_second_init_is_validated_like_the_first() {
     let mut node = Node::start(3, &[]);
+
+    // An invalid request is malformed (12), also on a node that is initialized.
     for ids in [
         r#"["n2","n2"]"#,
         r#"["n1","n2","n2"]"#,
@@ -138,6 +140,8 @@ fn a_second_init_is_validated_like_the_first() {
     for (fields, field) in BAD_INITS {
         node.expect_error(&fields.replace(LONG, &"x".repeat(1_000)), 12, &[field]);
     }
+
+    // A valid one that names another cluster or node fails its precondition (22).
     let many: Vec<String> = (0..2_000).map(|at| format!("n{at}")).collect();
     for ids in [
         r#"["n1"]"#.to_owned(),
@@ -148,6 +152,8 @@ fn a_second_init_is_validated_like_the_first() {
         node.expect_error(&format!(r#""type":"init","node_id":"n1","node_ids":{ids}"#), 22, &[]);
     }
     node.expect_error(r#""type":"init","node_id":"n2","node_ids":["n1","n2","n3"]"#, 22, &[]);
+
+    // The order of the ids does not matter.
     node.expect(r#""type":"init","node_id":"n1","node_ids":["n3","n1","n2"]"#, r#""type": "init_ok""#);
     node.finish_cleanly();
 }
@@ -204,11 +210,14 @@ fn ineffective_gossip_does_not_select_the_workload() {
 #[test]
 fn stats_lists_the_counters_by_name() {
     let mut node = Node::start(1, &["--max-line-bytes", "2048"]);
+
     node.send_bytes(b"no json\n");
     node.send_bytes(&[b'x'; 5_000]);
     node.send_bytes(b"\n");
     node.expect_error(r#""type":"frobnicate""#, 10, &[]);
     node.expect(r#""type":"broadcast","message":1"#, r#""type": "broadcast_ok""#);
+
+    // `lines` includes `init` and this request, but not the line that was too long.
     let reply = node.ask(r#""type":"stats""#);
     assert_eq!(reply.keys(), ["type", "stats", "in_reply_to", "msg_id"]);
     assert_eq!(reply.kind(), "stats_ok");
@@ -226,6 +235,8 @@ fn stats_lists_the_counters_by_name() {
 #[test]
 fn each_full_table_is_logged_once() {
     let mut node = Node::start(2, &["--max-values", "2", "--max-keys", "1", "--incarnation", "1"]);
+
+    // Clients and a peer keep exceeding both limits.
     for round in 0..50 {
         for value in 0..4 {
             node.ask(&format!(r#""type":"broadcast","message":{value}"#));
@@ -239,6 +250,7 @@ fn each_full_table_is_logged_once() {
     }
     node.still_answers();
     let finished = node.finish();
+
     let named = |needle: &str| finished.stderr.lines().filter(|line| line.contains(needle)).count();
     assert_eq!((named("2 values"), named("1 keys")), (1, 1), "{}", finished.stderr);
     assert!(finished.stderr.lines().filter(|line| line.contains("refused")).all(|line| line.contains("WARN")));
@@ -256,14 +268,17 @@ fn the_incarnation_defaults_to_wall_clock_microseconds() {
     let now_us = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros() as u64;
     let before = now_us();
     let mut node = Node::start(1, &[]);
-    let (incarnation_us, after) = (incarnation(&mut node), now_us());
+    let incarnation_us = incarnation(&mut node);
+    let after = now_us();
     assert!((before..=after).contains(&incarnation_us), "{incarnation_us} is not between {before} and {after}");
     node.finish_cleanly();
+
     for given in ["0", "7", "9007199254740991"] {
         let mut node = Node::start(1, &["--incarnation", given]);
         assert_eq!(incarnation(&mut node).to_string(), given);
         node.finish_cleanly();
     }
+
     for wrong in ["9007199254740992", "-1", "1.5", "18446744073709551616"] {
         let output = command().args([&format!("--incarnation={wrong}")]).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -296,6 +311,8 @@ fn with_full_stderr(args: &[&str]) -> (Child, std::io::PipeReader) {
 fn exchange(child: &mut Child, lines: &str, expected: usize) -> Vec<String> {
     let stdin = child.stdin.as_mut().unwrap();
     stdin.write_all(lines.as_bytes()).unwrap();
+
+    // A thread reads, so that a node that blocks fails the test instead of hanging it.
     let mut stdout = child.stdout.take().unwrap();
     let (sender, printed) = mpsc::channel();
     let reader = thread::spawn(move || {
@@ -309,6 +326,7 @@ fn exchange(child: &mut Child, lines: &str, expected: usize) -> Vec<String> {
         sender.send(text).unwrap();
         stdout
     });
+
     let Ok(text) = printed.recv_timeout(TIMEOUT) else {
         child.kill().unwrap();
         panic!("no answer to {lines}");
@@ -347,17 +365,22 @@ fn queued_log_lines_are_written_once_stderr_is_read() {
     let (mut child, mut stderr) = with_full_stderr(&[]);
     let init = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#;
     let echo = r#"{"src":"c1","dest":"n1","body":{"type":"echo","echo":1,"msg_id":2}}"#;
+
+    // Each malformed line is logged while nobody reads the log.
     exchange(&mut child, &format!("first\n{init}\n"), 1);
     exchange(&mut child, &format!("second\n{echo}\n"), 1);
+
     let reading = thread::spawn(move || {
         let mut text = Vec::new();
         let _ = stderr.read_to_end(&mut text);
         String::from_utf8_lossy(&text).into_owned()
     });
     exchange(&mut child, &format!("third\n{echo}\n"), 1);
+
     drop(child.stdin.take());
     assert!(wait_for_exit(&mut child, TIMEOUT).is_some());
     drop(child);
+
     let text = reading.join().unwrap();
     let lines: Vec<&str> = ["first", "second", "third"].into_iter().filter(|line| text.contains(line)).collect();
     assert_eq!(lines, ["first", "second", "third"]);

@@ -169,24 +169,32 @@ mod tests {
 
     const MS: fn(u64) -> Instant = Instant::from_millis;
 
-    fn link(was_heard: bool, unanswered: usize) -> Link {
+    /// The link to a peer that was never heard, after this many unanswered messages.
+    fn unheard(unanswered: usize) -> Link {
+        after_unanswered(Link::NEW, unanswered)
+    }
+
+    /// The link to a peer that was heard at 0 ms, after this many unanswered messages.
+    fn heard(unanswered: usize) -> Link {
         let mut link = Link::NEW;
-        if was_heard {
-            link.mark_heard(MS(0));
+        link.mark_heard(MS(0));
+        after_unanswered(link, unanswered)
+    }
+
+    fn after_unanswered(mut link: Link, messages: usize) -> Link {
+        for _ in 0..messages {
+            link.record_sent(7, MS(0));
         }
-        (0..unanswered).for_each(|_| _ = link.record_sent(7, MS(0)));
         link
     }
 
     #[test]
     fn every_four_unanswered_messages_degrade_a_link_and_one_answer_restores_it() {
         let counts = [0, 3, 4, 7, 8, 300];
-        assert_eq!(
-            counts.map(|count| link(true, count).state()),
-            [Responsive, Responsive, Doubtful, Doubtful, Lost, Lost]
-        );
-        assert_eq!([3, 4, 300].map(|count| link(false, count).state()), [Unknown, OutOfRange, OutOfRange]);
-        let mut link = link(false, 300);
+        assert_eq!(counts.map(|count| heard(count).state()), [Responsive, Responsive, Doubtful, Doubtful, Lost, Lost]);
+        assert_eq!([3, 4, 300].map(|count| unheard(count).state()), [Unknown, OutOfRange, OutOfRange]);
+
+        let mut link = unheard(300);
         assert_eq!(link.unanswered(), u8::MAX);
         link.mark_heard(MS(1));
         assert_eq!((link.state(), link.unanswered(), link.heard_at()), (Responsive, 0, Some(MS(1))));
@@ -194,13 +202,17 @@ mod tests {
 
     #[test]
     fn only_the_message_that_makes_a_peer_distant_reports_it() {
-        let mut link = link(true, 0);
-        assert!((1..=20).filter(|_| link.record_sent(7, MS(0))).eq([8]));
+        let mut link = heard(0);
+
+        for message in 1..=20 {
+            let has_become_distant = link.record_sent(7, MS(0));
+            assert_eq!(has_become_distant, message == 8, "message {message}");
+        }
     }
 
     #[test]
     fn overhearing_shows_that_a_peer_is_in_range_but_is_no_answer() {
-        for (mut link, state) in [(link(false, 3), Responsive), (link(false, 4), Lost), (link(true, 4), Doubtful)] {
+        for (mut link, state) in [(unheard(3), Responsive), (unheard(4), Lost), (heard(4), Doubtful)] {
             let unanswered = link.unanswered();
             link.mark_overheard();
             assert_eq!((link.state(), link.unanswered()), (state, unanswered));
@@ -209,8 +221,7 @@ mod tests {
 
     #[test]
     fn a_suspected_peer_is_not_healthy_until_it_is_confirmed() {
-        for (was_heard, state) in [(true, Doubtful), (false, OutOfRange)] {
-            let mut link = link(was_heard, 0);
+        for (mut link, state) in [(heard(0), Doubtful), (unheard(0), OutOfRange)] {
             link.mark_suspected();
             assert_eq!((link.state(), link.heard_at()), (state, None));
             link.mark_confirmed();
@@ -230,13 +241,13 @@ mod tests {
 
     #[test]
     fn a_peer_is_fresh_if_recently_heard_or_not_yet_overdue() {
-        assert!(link(false, 3).is_fresh(MS(90_000), 1_000) && !link(false, 4).is_fresh(MS(0), 1_000));
-        assert!(link(true, 4).is_fresh(MS(1_000), 1_000) && !link(true, 0).is_fresh(MS(1_001), 1_000));
+        assert!(unheard(3).is_fresh(MS(90_000), 1_000) && !unheard(4).is_fresh(MS(0), 1_000));
+        assert!(heard(4).is_fresh(MS(1_000), 1_000) && !heard(0).is_fresh(MS(1_001), 1_000));
     }
 
     #[test]
     fn was_sent_matches_only_the_last_digest() {
         assert!(!Link::NEW.was_sent(0));
-        assert!(link(false, 1).was_sent(7) && !link(false, 1).was_sent(8));
+        assert!(unheard(1).was_sent(7) && !unheard(1).was_sent(8));
     }
 }

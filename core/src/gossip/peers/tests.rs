@@ -18,6 +18,21 @@ const ROW: RowId = RowId(0);
 const MS: fn(u64) -> Instant = Instant::from_millis;
 const LOSS_TIMEOUT_US: u64 = 500_000;
 
+/// Records that [`A`] was sent one message with the entries of [`ROW`] up to `seq`, and that no more data follows.
+fn send_entries(peers: &mut Peers<Small>, seq: u64, bytes: usize, now: Instant) {
+    peers.record_entries_sent(A, goal(ROW, seq), bytes, 1, false, now);
+}
+
+/// Records that the state of [`A`] differs from this node's, whose digest is `sum`. Returns whether a repair starts.
+fn note_mismatch(peers: &mut Peers<Small>, sum: u64) -> bool {
+    peers.note_divergence(A, true, sum)
+}
+
+/// Like [`note_mismatch`], for equal states.
+fn note_match(peers: &mut Peers<Small>, sum: u64) -> bool {
+    peers.note_divergence(A, false, sum)
+}
+
 #[test]
 fn a_new_incarnation_resets_the_peer_state() {
     let mut peers = peers(3);
@@ -31,9 +46,9 @@ fn a_new_incarnation_resets_the_peer_state() {
     peers.set_listed(A, Some(6), 2);
     peers.set_resume(A, Resume { row: 5, repaired_to: 5 });
     peers.set_no_row(A, true);
-    peers.note_divergence(A, true, 7);
-    peers.note_divergence(A, true, 7);
-    peers.record_entries_sent(A, goal(ROW, 12), 1 << 20, 1, false, MS(20));
+    note_mismatch(&mut peers, 7);
+    note_mismatch(&mut peers, 7);
+    send_entries(&mut peers, 12, 1 << 20, MS(20));
 
     peers.begin_incarnation(A);
     assert!(peers.link(A).heard_at().is_none(), "the peer should no longer count as heard");
@@ -139,11 +154,21 @@ fn a_truncated_digest_does_not_advance_the_listed_version() {
 #[test]
 fn two_consecutive_state_mismatches_start_a_repair() {
     let mut peers = peers(3);
-    assert!(!peers.note_divergence(A, true, 1) && !peers.is_diverged(A), "one mismatch should not start a repair");
-    assert!(!peers.note_divergence(A, true, 2) && !peers.is_diverged(A), "a state change should restart the count");
-    assert!(peers.note_divergence(A, true, 2) && peers.is_diverged(A));
-    assert!(!peers.note_divergence(A, true, 2) && peers.is_diverged(A), "a repair should start only once");
-    assert!(!peers.note_divergence(A, false, 2) && !peers.is_diverged(A), "equal states should end the repair");
+
+    let starts_repair = note_mismatch(&mut peers, 1);
+    assert!(!starts_repair && !peers.is_diverged(A), "one mismatch should not start a repair");
+
+    let starts_repair = note_mismatch(&mut peers, 2);
+    assert!(!starts_repair && !peers.is_diverged(A), "a state change should restart the count");
+
+    let starts_repair = note_mismatch(&mut peers, 2);
+    assert!(starts_repair && peers.is_diverged(A));
+
+    let starts_repair = note_mismatch(&mut peers, 2);
+    assert!(!starts_repair && peers.is_diverged(A), "a repair should start only once");
+
+    let starts_repair = note_match(&mut peers, 2);
+    assert!(!starts_repair && !peers.is_diverged(A), "equal states should end the repair");
 }
 
 #[test]
@@ -193,9 +218,10 @@ fn at_most_one_window_is_sent_before_it_is_acknowledged() {
     let mut peers = peers(3);
     let window = peers.window(A);
     peers.learn(A, ROW, 3);
-    peers.record_entries_sent(A, goal(ROW, 9), window, 1, false, MS(0));
+    send_entries(&mut peers, 9, window, MS(0));
     peers.check_acknowledgement(A, 0, MS(100));
     assert!(!peers.may_send_entries(A, MS(100)) && peers.may_send_entries(B, MS(100)));
+
     peers.learn(A, ROW, 9);
     peers.check_acknowledgement(A, 0, MS(100));
     assert!(peers.may_send_entries(A, MS(100)));
@@ -205,7 +231,8 @@ fn at_most_one_window_is_sent_before_it_is_acknowledged() {
 #[test]
 fn a_peer_that_has_everything_has_nothing_in_flight() {
     let mut peers = peers(3);
-    peers.record_entries_sent(A, goal(ROW, 9), peers.window(A), 1, false, MS(0));
+    let window = peers.window(A);
+    send_entries(&mut peers, 9, window, MS(0));
     peers.learn_all(A, &rows(3));
     assert!(peers.may_send_entries(A, MS(1)));
 }

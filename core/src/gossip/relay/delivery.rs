@@ -408,6 +408,11 @@ mod tests {
         assert_eq!(path.rtt_us(), 5_000_000);
     }
 
+    /// Handles an echo that also acknowledges entries. Returns the RTT sample.
+    fn acknowledge(delivery: &mut Delivery, echo: Ack, now: Instant, loss_timeout_us: u64) -> Option<u64> {
+        delivery.handle_echo(echo, true, now, loss_timeout_us)
+    }
+
     /// The state after sending two messages with entries, at 0 and 100 ms.
     fn delivery() -> Delivery {
         let mut delivery = Delivery { deadline: MS(900), awaited_ord: 1, ..*Delivery::UNKNOWN };
@@ -421,13 +426,13 @@ mod tests {
 
     #[test]
     fn an_rtt_sample_excludes_the_peers_hold_time() {
-        let sample = |ord| delivery().handle_echo(Ack { ord, held_ms: 50 }, true, MS(350), 0);
+        let sample = |ord| acknowledge(&mut delivery(), Ack { ord, held_ms: 50 }, MS(350), 0);
         assert_eq!([sample(1), sample(2)], [Some(300_000), Some(200_000)]);
     }
 
     #[test]
     fn the_last_eight_send_times_expire_after_an_idle_hour() {
-        let sample = |delivery: &mut Delivery, ord, ms| delivery.handle_echo(Ack { ord, held_ms: 0 }, true, MS(ms), 0);
+        let sample = |delivery: &mut Delivery, ord, ms| acknowledge(delivery, Ack { ord, held_ms: 0 }, MS(ms), 0);
         let mut delivery = *Delivery::UNKNOWN;
         for ord in 1..=9 {
             delivery.record_send(MS(100 * ord));
@@ -486,11 +491,14 @@ mod tests {
     #[test]
     fn an_earlier_echo_moves_the_deadline_to_the_later_message() {
         let mut delivery = delivery();
-        delivery.handle_echo(Ack { ord: 1, held_ms: 0 }, true, MS(200), 700_000);
+
+        acknowledge(&mut delivery, Ack { ord: 1, held_ms: 0 }, MS(200), 700_000);
         assert_eq!((delivery.deadline, delivery.awaited_ord, delivery.data_ord), (MS(900), 2, 2));
-        delivery.handle_echo(Ack { ord: 1, held_ms: 0 }, true, MS(300), 700_000);
+
+        acknowledge(&mut delivery, Ack { ord: 1, held_ms: 0 }, MS(300), 700_000);
         assert_eq!(delivery.deadline, MS(900), "a duplicate echo should not move the deadline");
-        delivery.handle_echo(Ack { ord: 2, held_ms: 0 }, true, MS(300), 700_000);
+
+        acknowledge(&mut delivery, Ack { ord: 2, held_ms: 0 }, MS(300), 700_000);
         assert_eq!((delivery.deadline, delivery.data_ord), (NEVER, 0));
     }
 
@@ -507,10 +515,10 @@ mod tests {
     fn suspicion_cancels_acknowledgements_and_assumptions() {
         let mut delivery = Delivery { snapshot: 3, unanswered: true, ack_due: MS(1), gap_due: MS(1), ..delivery() };
         delivery.suspect();
-        assert_eq!(
-            (delivery.next_deadline(), delivery.snapshot, delivery.unanswered, delivery.suspected),
-            (NEVER, 0, false, true)
-        );
+
+        assert_eq!(delivery.next_deadline(), NEVER);
+        assert_eq!(delivery.snapshot, 0);
+        assert!(!delivery.unanswered && delivery.suspected);
     }
 
     #[test]
@@ -519,10 +527,9 @@ mod tests {
             Delivery { heard_ord: 9, snapshot: 3, notified: true, refuses: true, path: measured(200), ..delivery() };
         delivery.on_new_incarnation();
         assert_eq!((delivery.sent_ord, delivery.sent_at, delivery.path.rtt_us()), (2, MS(100), 200_000));
-        assert_eq!(
-            (delivery.heard_ord, delivery.snapshot, delivery.notified, delivery.refuses, delivery.next_deadline()),
-            (0, 0, false, false, NEVER)
-        );
+        assert_eq!((delivery.heard_ord, delivery.snapshot), (0, 0));
+        assert!(!delivery.notified && !delivery.refuses);
+        assert_eq!(delivery.next_deadline(), NEVER);
     }
 
     #[test]

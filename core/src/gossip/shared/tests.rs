@@ -98,14 +98,29 @@ fn the_key_depends_on_both_digest_and_view() {
 
 #[test]
 fn a_refusal_is_reported_for_a_minute_or_until_states_are_equal() {
+    enum Message {
+        Refused,
+        Accepted,
+        WithEqualState,
+    }
+    let receive = |shared: &mut Shared<Small>, message: Message, at_ms: u64| {
+        shared.note_refusals(
+            matches!(message, Message::Refused),
+            matches!(message, Message::WithEqualState),
+            MS(at_ms),
+        );
+    };
     let mut shared = shared(3, 0, &[]);
     assert!(!shared.refuses(MS(0)));
-    shared.note_refusals(true, false, MS(0));
-    shared.note_refusals(false, false, MS(10));
+
+    receive(&mut shared, Message::Refused, 0);
+    receive(&mut shared, Message::Accepted, 10);
     assert!(shared.refuses(MS(59_999)) && !shared.refuses(MS(60_000)));
-    shared.note_refusals(true, false, MS(30_000));
+
+    receive(&mut shared, Message::Refused, 30_000);
     assert!(shared.refuses(MS(89_999)), "a refusal should be reported for a minute after the latest one");
-    shared.note_refusals(false, true, MS(30_001));
+
+    receive(&mut shared, Message::WithEqualState, 30_001);
     assert!(!shared.refuses(MS(30_001)));
 }
 

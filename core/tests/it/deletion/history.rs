@@ -7,7 +7,7 @@
 //! A node *marks* a dot by recording it in its version vector. A *hole* is a dot whose entry a node has dropped or
 //! skipped without knowing that it is dead; the node asks the other members about it.
 
-/// The most nodes of a run.
+/// The maximum number of nodes in a run.
 pub(super) const SEATS_MAX: usize = 6;
 
 /// A deletion wins over a write with the same timestamp.

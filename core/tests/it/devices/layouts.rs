@@ -112,7 +112,7 @@ struct Layout {
     overhearing: Target,
 }
 
-/// The most that a reading may cost.
+/// The maximum cost of a reading.
 #[derive(Clone, Copy)]
 struct Target {
     frames: u64,

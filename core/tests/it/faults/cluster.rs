@@ -261,7 +261,7 @@ fn a_full_relay_blocks_no_other_node() {
     assert_eq!(early, [1_000, 2_500, 1_000, 1_000, 1_000]);
 }
 
-/// The most messages within any second.
+/// The maximum number of messages within any second.
 #[derive(Debug)]
 struct Peak {
     on_a_link: usize,

@@ -9,7 +9,7 @@ fn ttl_keys_cycle_through_a_small_store_with_a_member_down() {
         let mut sim = Sim::three(strategy, 1_000);
         sim.crash(2);
 
-        // The most slots in use in the first and the second half of the run.
+        // The peak number of slots in use in the first and the second half of the run.
         let mut peaks = [0; 2];
         for key in 0..6_000 {
             sim.put(key as usize % 2, key, Some(200));

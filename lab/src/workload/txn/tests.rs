@@ -191,8 +191,10 @@ proptest! {
                 Edge { from, to, key: 0, why }
             })
             .collect();
+
         let needed = |edge: &Edge| edge.why == Why::WriteRead(0);
         let found = cycles(8, &edges, needed);
+
         let exists = edges.iter().any(|edge| needed(edge) && reaches(8, &edges, edge.to, edge.from));
         prop_assert_eq!(!found.is_empty(), exists);
         for cycle in found {

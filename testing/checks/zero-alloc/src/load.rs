@@ -192,7 +192,8 @@ impl Peers {
         let mut nodes = [5, 6].map(|incarnation| {
             let config = Config { incarnation, gossip_interval_ms: Some(1), seed: incarnation, ..Config::default() };
             let mut options = Options::new(config);
-            (options.limits, options.feature_level) = (Some(limits), feature_level);
+            options.limits = Some(limits);
+            options.feature_level = feature_level;
             Node::with_options(options).expect("the options are valid")
         });
         for (me, node) in IDS[1..].iter().zip(&mut nodes) {

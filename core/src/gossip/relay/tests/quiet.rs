@@ -198,9 +198,19 @@ fn a_change_resets_the_backoff_of_random_digests() {
 
 #[test]
 fn stable_is_accepted_only_from_the_relay() {
-    for (from, decoded, equal, counts) in
-        [(0, true, true, true), (0, false, true, false), (1, true, true, false), (0, true, false, false)]
-    {
+    struct Case {
+        from: u32,
+        decoded: bool,
+        equal: bool,
+        counts: bool,
+    }
+
+    for Case { from, decoded, equal, counts } in [
+        Case { from: 0, decoded: true, equal: true, counts: true },
+        Case { from: 0, decoded: false, equal: true, counts: false },
+        Case { from: 1, decoded: true, equal: true, counts: false },
+        Case { from: 0, decoded: true, equal: false, counts: false },
+    ] {
         let mut bench = bench(3, 2, &[Rule::StableByAll]);
         let word = next_with(&bench, from, |control| control.stable = decoded);
         bench.policy.handle_stable(&bench.shared, &word.same_state(equal));
@@ -210,9 +220,19 @@ fn stable_is_accepted_only_from_the_relay() {
 
 #[test]
 fn an_agreeing_relay_is_polled_only_if_no_other_peer_is() {
-    for (agrees, asks_anybody, sends_digests, asked) in
-        [(true, false, false, 1), (true, true, false, 0), (true, false, true, 0), (false, true, true, 1)]
-    {
+    struct Case {
+        agrees: bool,
+        asks_anybody: bool,
+        sends_digests: bool,
+        asked: usize,
+    }
+
+    for Case { agrees, asks_anybody, sends_digests, asked } in [
+        Case { agrees: true, asks_anybody: false, sends_digests: false, asked: 1 },
+        Case { agrees: true, asks_anybody: true, sends_digests: false, asked: 0 },
+        Case { agrees: true, asks_anybody: false, sends_digests: true, asked: 0 },
+        Case { agrees: false, asks_anybody: true, sends_digests: true, asked: 1 },
+    ] {
         let mut bench = bench(3, 2, &[]);
         if agrees {
             bench.shared.agreement.insert(NodeIndex(0));

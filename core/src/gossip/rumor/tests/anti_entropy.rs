@@ -58,11 +58,20 @@ fn patience_grows_with_the_cluster_up_to_a_limit_but_not_with_a_fanout_of_one() 
 
 #[test]
 fn exchanges_are_left_out_only_under_load_and_until_a_push_shows_a_missed_change() {
-    for (writes, is_behind, want, is_skipped) in [
-        (true, false, Want::Nothing, true),
-        (true, true, Want::Reply, true),
-        (true, true, Want::Nothing, false),
-        (false, false, Want::Nothing, false),
+    #[derive(Clone, Copy)]
+    struct Case {
+        writes: bool,
+        is_behind: bool,
+        want: Want,
+        is_skipped: bool,
+    }
+    let under_load = Case { writes: true, is_behind: false, want: Want::Nothing, is_skipped: true };
+
+    for Case { writes, is_behind, want, is_skipped } in [
+        under_load,
+        Case { is_behind: true, want: Want::Reply, ..under_load },
+        Case { is_behind: true, is_skipped: false, ..under_load },
+        Case { writes: false, is_skipped: false, ..under_load },
     ] {
         let mut bench = bench(25, &[]);
         bench.start();

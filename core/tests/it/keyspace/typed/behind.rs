@@ -422,7 +422,7 @@ fn holes_do_not_accumulate_while_a_member_is_down() {
         fill(&mut sim, 0, 380, "set flag-PAGE x");
         sim.crash(2);
 
-        // The most holes in the first and the second half of the run.
+        // The peak number of holes in the first and the second half of the run.
         let mut peaks = [0; 2];
         for page in 0..3_000 {
             sim.send(page % 2, &format!("set p{page} x 100"));

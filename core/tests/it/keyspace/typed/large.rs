@@ -40,7 +40,7 @@ fn sadd(members: std::ops::Range<usize>) -> String {
 }
 
 fn live_entries(sim: &Sim) -> usize {
-    sim.member(0).store().map.live_use()[0].unwrap().0
+    sim.member(0).store().map.live_fill().entries.used
 }
 
 #[test]

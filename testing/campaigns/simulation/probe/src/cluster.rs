@@ -51,7 +51,8 @@ impl<S: Application> Cluster<S> {
         let Scenario { is_radio, is_fixed, relay_ms, .. } = self.scenario;
         let mut config = Config { incarnation, seed: self.seed ^ at as u64, ..Config::default() };
         if relay_ms > 0 {
-            (config.strategy, config.gossip_interval_ms) = (Strategy::Relay, Some(relay_ms));
+            config.strategy = Strategy::Relay;
+            config.gossip_interval_ms = Some(relay_ms);
         }
         if is_radio {
             self.nodes.set_clock(at, None);

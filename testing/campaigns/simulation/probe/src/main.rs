@@ -64,7 +64,8 @@ impl<S: Application> Run<S> {
         let cluster = Cluster::<S>::new(scenario, seed);
         let mut run = Self { scenario, cluster, random: seed << 32, pending: Vec::new(), delays_ms: Vec::new() };
         run.cluster.run_for_ms(WARM_UP_MS);
-        (run.cluster.messages, run.cluster.bytes) = (0, 0);
+        run.cluster.messages = 0;
+        run.cluster.bytes = 0;
         run.load();
         let (messages, bytes) = (run.cluster.messages, run.cluster.bytes);
         run.wait(scenario.idle_ms);
