@@ -14,6 +14,7 @@ pub(crate) enum Limit {
     DeadSender,
     RemovedSender,
     UnsavedDeletion,
+    SlowClock,
 }
 
 impl fmt::Display for Limit {
@@ -22,6 +23,7 @@ impl fmt::Display for Limit {
             Self::DeadSender => "a dead process's late write reaches a node that has restarted without the deletion",
             Self::RemovedSender => "a removed node's write, which the deleting node never saw, arrives after the purge",
             Self::UnsavedDeletion => "a crash keeps a write that was waiting for the disk, but not its deletion",
+            Self::SlowClock => "a late copy of a deleted value beats a later write that has an older timestamp",
         })
     }
 }

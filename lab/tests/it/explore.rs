@@ -313,6 +313,19 @@ fn a_write_that_waits_for_the_disk_of_a_removed_node_is_a_documented_limit() {
 }
 
 #[test]
+fn a_late_copy_may_beat_a_later_write_from_a_slow_clock() {
+    // The removal lets n1 purge immediately. The clock of n0 has not advanced when it writes, and the first message of
+    // n1, with the deleted value, arrives last.
+    let trail = "nodes 2\nstrategy mixed\ngreeted true\nsteps\n\
+                 write store n1\nremove n1 n0\nwrite delete n1\nwrite store n0\n\
+                 fire n0\ndeliver n0>n1 2\ndeliver n1>n0 2";
+
+    let replayed = replay(&trail.parse().unwrap(), ON_FIXED_STORAGE).unwrap();
+
+    assert_eq!(replayed.violation, None, "{}", replayed.told);
+}
+
+#[test]
 fn a_dead_process_may_lose_a_write_that_is_in_flight_to_a_leaving_node() {
     replay_on_two_nodes(&[GREETING, &["write store n1", "crash n1", "leave n0"]]);
 }

@@ -92,6 +92,8 @@ impl<S: Application> World<S> {
             Limit::DeadSender
         } else if self.meets_removed_sender(value, at, source, before) {
             Limit::RemovedSender
+        } else if self.beats_later_write(position, before) {
+            Limit::SlowClock
         } else {
             return;
         };
@@ -116,6 +118,17 @@ impl<S: Application> World<S> {
         let is_removal_undone = self.removed.contains(sender) && self.snapshots[at].members.contains(sender);
 
         is_removal_undone && before.watermark_us >= value.stamp_us && value.fate.is_deleted_unseen
+    }
+
+    /// Whether the value at `position` has replaced a write that was made after the value's deletion, but with an
+    /// older timestamp. A key with an older value shows no sign of the purge, so a late copy counts as new.
+    fn beats_later_write(&self, position: usize, before: &Before) -> bool {
+        let value = &self.writes[position];
+        let deletes_it = |write: &Write| write.kind == Kind::Delete && write.stamp_us >= value.stamp_us;
+        let mut since_deletion = self.writes[position..].iter().skip_while(|write| !deletes_it(write));
+
+        let was_stored = |write: &Write| write.kind == Kind::Store && before.contents.holds(write, &self.writes);
+        before.watermark_us >= value.stamp_us && since_deletion.any(was_stored)
     }
 
     /// The limit by which a live node stores a deleted value, if any.
