@@ -107,7 +107,7 @@ fn a_hole_of_an_overwritten_value_stays_open_until_the_successor_arrives() {
 }
 
 /// Delivers to node 2 one item of a transfer from `sender`. The row has two dots, and belongs to an earlier epoch.
-fn receive_part_of_transfer(sim: &mut Sim, sender: usize, after: u64, item: serde_json::Value) {
+fn receive_part_of_transfer(sim: &mut Sim, sender: usize, after: u64, item: &serde_json::Value) {
     let row = format!("n{sender}@5");
     let body = serde_json::json!({
         "type": "gossip",
@@ -121,23 +121,23 @@ fn receive_part_of_transfer(sim: &mut Sim, sender: usize, after: u64, item: serd
 
 #[test]
 fn a_member_that_died_during_a_transfer_does_not_keep_the_holes_of_later_ones_open() {
-    let skip = || serde_json::json!([1]);
+    let skip = serde_json::json!([1]);
     let mut sim = Sim::three(Strategy::Rumor, KEYS);
     sim.fall_silent(60_000);
 
     // Node 2 never catches up with node 0. An inquiry lists the skipped dot, whose hole then waits for node 0.
-    receive_part_of_transfer(&mut sim, 0, 0, skip());
+    receive_part_of_transfer(&mut sim, 0, 0, &skip);
     sim.crash(0);
     sim.run_for_ms(20_000);
     assert_eq!(holes(&sim), 1, "{}", sim.summary());
 
     // The partition rules out another inquiry.
     sim.partition(&[2]);
-    receive_part_of_transfer(&mut sim, 1, 0, skip());
+    receive_part_of_transfer(&mut sim, 1, 0, &skip);
     assert_eq!(holes(&sim), 2);
 
     let successor = serde_json::json!(["w", 7, 7, 1]);
-    receive_part_of_transfer(&mut sim, 1, 1, successor);
+    receive_part_of_transfer(&mut sim, 1, 1, &successor);
     sim.run_for_ms(100);
 
     assert_eq!(holes(&sim), 1, "catching up with node 1 should close its hole: {}", sim.summary());
