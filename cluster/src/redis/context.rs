@@ -12,7 +12,7 @@ use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 use super::clients::{Activity, Clients, Profile};
 use super::error::{Cause, Error, Result, quoted};
 use super::glob;
-use super::limits::{ATOMIC_REMOVALS_MAX, PRIMARY_REMOVALS_MAX, TRANSACTION_TIMEOUT};
+use super::limits::{ATOMIC_REMOVALS_MAX, TRANSACTION_TIMEOUT};
 use super::parser::Args;
 use super::pubsub::{Hub, PubSub};
 use super::reply::Replies;
@@ -232,32 +232,16 @@ impl TimeLimit {
 }
 
 /// Limits the members and keys that one transaction removes. The time limit cannot, because it misses the commit.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Removals {
-    /// The transaction is a single command that can run in steps instead.
+    /// The transaction is a single command that can run in steps instead. Any other stays atomic at every size.
     pub(super) may_split: bool,
-    count: usize,
 }
 
 impl Removals {
-    #[inline]
-    pub(super) fn new(may_split: bool) -> Self {
-        Self { may_split, count: 0 }
-    }
-
-    /// Counts removals before they are made. Fails if they are too many.
-    pub(super) fn add(&mut self, count: usize, shared: &Shared) -> Result {
-        self.count += count;
-        if self.may_split && self.count > ATOMIC_REMOVALS_MAX {
-            return Err(Error::NEEDS_STEPS);
-        }
-
-        let status = shared.handle.status();
-        let may_be_deposed = || status.role.is_on() && status.replica().members.len() > 1;
-        if self.count > PRIMARY_REMOVALS_MAX && may_be_deposed() {
-            return Err(Error::TOO_MANY_REMOVALS);
-        }
-        Ok(())
+    /// Fails if a removal of this many members or keys has to run in steps.
+    pub(super) fn allow(self, count: usize) -> Result {
+        if self.may_split && count > ATOMIC_REMOVALS_MAX { Err(Error::NEEDS_STEPS) } else { Ok(()) }
     }
 }
 

@@ -32,9 +32,6 @@ pub(super) const MATCH_STEPS_MAX: usize = 32 << 20;
 pub(super) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A removal of more keys or members runs in steps, unless it has to be atomic.
 pub(super) const ATOMIC_REMOVALS_MAX: usize = 65_536;
-/// The limit for one that has to be atomic, if the node could lose its role as the primary. Its commit cannot be
-/// interrupted, takes up to 10 µs per member, and must end well within the failure detector's 4 s.
-pub(super) const PRIMARY_REMOVALS_MAX: usize = 200_000;
 
 /// An endless script must not outlast the primary's lease, or each attempt would cause a failover.
 pub(super) fn script_timeout(status: &Status) -> Duration {
@@ -79,10 +76,6 @@ impl Error {
         exceeded("ERR matching a name with the patterns takes too long; use shorter or fewer patterns");
     pub(super) const TIMED_OUT: Self = exceeded(
         "ERR the time limit is 5 s, or 1 s for a script with --redis-primary, and nothing was changed; split the work",
-    );
-    pub(super) const TOO_MANY_REMOVALS: Self = exceeded(
-        "ERR with --redis-primary, a transaction, script or pop may remove 200000 members or keys, and nothing was \
-         changed; remove fewer at a time, or use ZREMRANGEBYSCORE, ZREM and the like outside MULTI and scripts",
     );
     pub(super) const SCRIPT_TOO_LARGE: Self = exceeded("ERR a script may have 256 KiB; pass data as arguments");
     pub(super) const SCRIPT_CACHE_FULL: Self =

@@ -722,7 +722,7 @@ impl Session {
                 shared,
                 restrictions,
                 time_limit: TimeLimit::default(),
-                removals: Removals::new(self.attempts.may_split),
+                removals: Removals { may_split: self.attempts.may_split },
                 scratch_bytes: memory.scratch_bytes,
                 may_scan: self.attempts.may_scan,
                 wall_us: node.now.wall_us.unwrap_or(0),

@@ -8,7 +8,7 @@ use rumormill_core::typed::{Key, Kind};
 use super::ranges::{Copied, Members};
 use super::ranking::Ranking;
 use super::sorted::pop_count;
-use crate::redis::context::{Context, find, integer};
+use crate::redis::context::{Context, integer};
 use crate::redis::error::{Error, Result};
 use crate::redis::parser::Args;
 
@@ -117,11 +117,6 @@ pub(in crate::redis) fn spop(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
     let key = cx.key(args.get(1));
     let count = pop_count(args)?;
     cx.allow_local_check(args.get(1))?;
-
-    if let Some(count) = count {
-        let len = find(cx.tx, &key, Kind::Set)?.map_or(0, |set| set.len_at_most());
-        cx.removals.add(count.min(len), cx.shared)?;
-    }
 
     let members = choose(cx, &key, Kind::Set, count.unwrap_or(1), Draw::Distinct)?;
     cx.tx.remove(&key, Kind::Set, members.iter().map(|(name, _)| &name[..]))?;

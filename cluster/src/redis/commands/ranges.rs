@@ -370,7 +370,7 @@ pub(in crate::redis) fn remove(cx: &mut Context<'_, '_>, args: Args<'_>, by: By)
 
     let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let ranks = span.ranks(&ranking);
-    cx.removals.add(ranks.len(), cx.shared)?;
+    cx.removals.allow(ranks.len())?;
     let members = copy_ranks(&ranking, ranks, cx.scratch_bytes)?;
 
     let removed = remove_members(cx, &key, &members)?;

@@ -176,7 +176,6 @@ fn pop(cx: &mut Context<'_, '_>, name: &[u8], count: usize, order: Order) -> Res
     let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let len = ranking.len();
     let count = count.min(len);
-    cx.removals.add(count, cx.shared)?;
     let ranks = match order {
         Order::Ascending => 0..count,
         Order::Descending => len - count..len,

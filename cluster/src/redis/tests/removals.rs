@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::memory::eviction::Policy;
 use crate::protocol::ballot::PrimaryMode;
 use crate::redis::context::RedisConfig;
-use crate::redis::limits::{ATOMIC_REMOVALS_MAX, PRIMARY_REMOVALS_MAX};
+use crate::redis::limits::ATOMIC_REMOVALS_MAX;
 use crate::transport::memory::Network;
 
 /// The size of a large set. Removing all but 1,000 members still takes steps.
@@ -308,20 +308,15 @@ async fn a_primary_confirms_other_writes_during_a_removal_and_its_successor_fini
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_primary_with_followers_refuses_a_transaction_that_removes_too_much() {
+async fn a_primary_with_followers_runs_a_transaction_that_removes_several_times_the_limit() {
     let servers = start_cluster(&Network::default()).await;
-    let alone = Server::with_defaults().await;
-    let refusal = "-ERR with --redis-primary, a transaction, script or pop may remove 200000 members...";
+    let mut job = servers[0].connect();
+    job.expect("SADD s 0 => :1\nMULTI => +OK").await;
 
-    for (server, reply, left) in [(&servers[0], refusal, 1), (&alone, "*2 :1 :0", 0)] {
-        let mut job = server.connect();
-        job.expect("SADD s 0 => :1\nMULTI => +OK").await;
-        // The limit applies to their sum.
-        for _ in 0..2 {
-            job.send(listing(&["SREM", "s"], PRIMARY_REMOVALS_MAX / 2 + 1)).await;
-            assert_eq!(job.reply().await, "+QUEUED");
-        }
-
-        job.expect(&format!("EXEC => {reply}\nSCARD s => :{left}")).await;
+    for _ in 0..2 {
+        job.send(listing(&["SREM", "s"], 2 * ATOMIC_REMOVALS_MAX)).await;
+        assert_eq!(job.reply().await, "+QUEUED");
     }
+
+    job.expect("EXEC => *2 :1 :0\nSCARD s => :0").await;
 }
