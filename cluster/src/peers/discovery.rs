@@ -70,9 +70,15 @@ struct Host {
     changed_at: Option<Instant>,
     /// The outcome of the last lookup.
     outcome: Option<Result<(), Disconnect>>,
+    /// The host is an IP address, whose answer is never partial.
+    is_literal: bool,
 }
 
 impl Host {
+    fn new(name: &str) -> Self {
+        Self { is_literal: name.parse::<SocketAddr>().is_ok(), ..Self::default() }
+    }
+
     fn on_resolved(&mut self, result: Result<Vec<SocketAddr>, Disconnect>) {
         self.attempt = Attempt::Ended(Instant::now());
         let addresses = match result {
@@ -95,7 +101,7 @@ impl Host {
     }
 
     fn is_changing(&self) -> bool {
-        self.changed_at.is_some()
+        self.changed_at.is_some() && !self.is_literal
     }
 }
 
@@ -172,7 +178,7 @@ impl Discovery {
             tracing::warn!("ignoring the seed {host}: a node resolves at most {HOSTS_MAX} hosts, and a few are enough");
         }
 
-        let hosts = hosts.into_iter().take(HOSTS_MAX).map(|host| (host, Host::default())).collect();
+        let hosts = hosts.into_iter().take(HOSTS_MAX).map(|host| (Arc::clone(&host), Host::new(&host))).collect();
         Self {
             hosts,
             addresses: BTreeMap::new(),

@@ -230,6 +230,21 @@ async fn nodes_that_list_only_each_others_addresses_form_one_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn ip_addresses_are_not_resolved_again_before_a_cycle_is_broken() {
+    let site = Site::new("literal");
+    site.publish("127.0.0.1", &[1]);
+    site.publish("127.0.0.2", &[2]);
+    let started = Instant::now();
+
+    let nodes = [site.start("a", 1, "127.0.0.2"), site.start("b", 2, "127.0.0.1")];
+    join_all(nodes.iter().map(when_ready)).await;
+
+    // The answer for a name counts as complete only after 2 s.
+    assert!(started.elapsed() < 2 * SECOND, "{:?}", started.elapsed());
+    one_cluster(&nodes.each_ref(), &[]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn two_clusters_under_one_name_merge_only_while_one_is_new() {
     for (apart, merges) in [(SECOND, true), (3 * MINUTE, false)] {
         let site = Site::new("two");
