@@ -328,6 +328,31 @@ fn flash_wears_as_the_guide_says() {
 
 #[test]
 #[ignore = "slow; the gate runs it"]
+fn flash_wears_as_the_guide_says_when_keys_are_deleted() {
+    let (keys, sizes) = if is_full() { (4_000, &[2, 12][..]) } else { (200, &[2][..]) };
+    for &pages in sizes {
+        let mut fleet = fleet(8, pages);
+        // Timestamps from a wall clock are the longest.
+        for at in 0..8 {
+            fleet.radio.set_clock(at, Some(0));
+        }
+
+        // The pauses let the boards purge each tombstone on its own, which takes the most batches.
+        for key in 0..keys {
+            fleet.update(key % 8, write(key, key));
+            fleet.radio.run_for_ms(MINUTE_MS);
+            fleet.update(key % 8, Change::Delete { key: int(key) });
+            fleet.radio.run_for_ms(MINUTE_MS);
+        }
+        let erased = fleet.flash.iter().map(Flash::erased_pages).max().unwrap();
+
+        println!("{pages} pages: {keys} keys that are created and deleted erase {erased} pages of a board");
+        assert!(100 * erased <= 6 * keys, "the guide plans with 0.06 erases for each such key");
+    }
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
 fn a_missing_member_costs_each_board_a_few_frames_a_minute() {
     let mut fleet = fleet(8, 2);
     fleet.count_to(8);
