@@ -326,6 +326,30 @@ fn a_late_copy_may_beat_a_later_write_from_a_slow_clock() {
 }
 
 #[test]
+fn a_write_of_a_node_that_restarts_after_its_departure_is_a_documented_limit() {
+    let trail = "nodes 2\nstrategy rumor\nfanout 2\nclocks shared\ngreeted true\nseed 494311327\ndisks true\nsteps\n\
+                 wait\ndeliver n0>n1 1\ndeliver n1>n0 1\ndeliver n0>n1 2\n\
+                 leave n1\npersist n1\nwait\ndeliver n1>n0 3\ndeliver n0>n1 3\npersist n1\npersist n1\n\
+                 crash-disk n1\nwrite store n1\nwrite delete n0";
+
+    let replayed = replay(&trail.parse().unwrap(), ON_FIXED_STORAGE).unwrap();
+
+    assert_eq!(replayed.violation, None, "{}", replayed.told);
+    assert!(replayed.told.contains("Documented limit: a removed node's write"), "{}", replayed.told);
+}
+
+#[test]
+fn an_older_value_may_show_until_the_write_that_replaced_its_deletion_arrives() {
+    // n0 receives a skip for the deletion, then the value of n2, and last that of n1.
+    let trail = "nodes 3\nstrategy rumor\nfanout 2\ngreeted true\nseed 775705145\ndisks true\nsteps\n\
+                 crash-disk n1\nwrite store n2\nwrite delete n1\nremove n1 n2\nwrite store n1";
+
+    let replayed = replay(&trail.parse().unwrap(), ON_FIXED_STORAGE).unwrap();
+
+    assert_eq!(replayed.violation, None, "{}", replayed.told);
+}
+
+#[test]
 fn a_dead_process_may_lose_a_write_that_is_in_flight_to_a_leaving_node() {
     replay_on_two_nodes(&[GREETING, &["write store n1", "crash n1", "leave n0"]]);
 }

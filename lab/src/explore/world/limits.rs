@@ -107,15 +107,16 @@ impl<S: Application> World<S> {
         is_from_dead_process && before.watermark_us < value.stamp_us && self.has_lost_deletion_of(value, at)
     }
 
-    /// Whether a value comes from a removed node after the purge of its deletion. A removal covers only the incarnations
-    /// that its author knew, and any other one makes the node a member again. Even then, a value that the deleting node
-    /// had applied must stay deleted.
+    /// Whether a value comes from a removed or departed node after the purge of its deletion. A removal or departure
+    /// covers only the incarnations that its author knew, and any other one makes the node a member again. Even then, a
+    /// value that the deleting node had applied must stay deleted.
     fn meets_removed_sender(&self, value: &Write, at: usize, source: Source<'_>, before: &Before) -> bool {
         let sender = match source {
             Source::Message(flight) => usize::from(flight.packet.from),
             Source::OwnDisk => at,
         };
-        let is_removal_undone = self.removed.contains(sender) && self.snapshots[at].members.contains(sender);
+        let is_removal_undone =
+            self.removed.union(self.leaving).contains(sender) && self.snapshots[at].members.contains(sender);
 
         is_removal_undone && before.watermark_us >= value.stamp_us && value.fate.is_deleted_unseen
     }
