@@ -242,6 +242,8 @@ struct Write {
     was_there: bool,
     /// Whether this write, or an earlier one of the key that is lost, has replaced a value on some node.
     has_replaced: bool,
+    /// Whether another node has written the key with the same timestamp.
+    has_tie: bool,
     /// Whether the write was once deleted on all nodes, and some node still knows that.
     is_gone: bool,
 }
@@ -309,6 +311,10 @@ impl Run {
         let (author, epoch) = node.replica().causality.name(dot.row);
         let (_, stamp_us) = node.store().map.get(Value::Int(key)).unwrap();
 
+        if let Some(before) = self.writes.get_mut(&key) {
+            before.has_tie |= before.stamp_us == stamp_us;
+        }
+
         // Of two concurrent writes, the later one wins.
         if key < 0 || self.writes.get(&key).is_none_or(|before| before.stamp_us < stamp_us) {
             let write = Write {
@@ -320,6 +326,7 @@ impl Run {
                 was_held: false,
                 was_there: false,
                 has_replaced: had_value || follows_lost_replacement,
+                has_tie: false,
                 is_gone: false,
             };
             self.writes.insert(key, write);
@@ -376,16 +383,22 @@ impl Run {
 
             let key = write.key;
             let now_ms = sim.now_us() / 1_000;
-            if key >= 0 && write.was_held && !sim.nodes().any(|node| write.is_held_by(node)) {
-                return Err(format!("key {key} is lost at {now_ms} ms"));
-            }
-            if key >= 0 && write.was_there && !sim.nodes().any(|node| write.is_there_at(node)) {
+            let is_write_lost = key >= 0 && write.was_held && !sim.nodes().any(|node| write.is_held_by(node));
+            let is_key_lost = key >= 0 && write.was_there && !sim.nodes().any(|node| write.is_there_at(node));
+
+            // docs/internals/level-0.md#deletion has both limits.
+            if is_write_lost {
+                if !write.has_tie {
+                    return Err(format!("key {key} is lost at {now_ms} ms"));
+                }
+                println!("Documented limit: a write of key {key} is deleted again with one of the same timestamp");
+            } else if is_key_lost {
                 if !write.has_replaced {
                     return Err(format!("all values of key {key} are lost at {now_ms} ms"));
                 }
-                // See docs/internals/level-0.md#deletion.
                 println!("Documented limit: a value of key {key} is lost with the write that replaced it");
             }
+
             if write.is_gone && !sim.nodes().any(|node| write.is_gone_at(node)) {
                 return Err(format!("key {key} is back at {now_ms} ms"));
             }
