@@ -28,6 +28,15 @@ fn fleet(members: usize, pages: usize) -> Fleet {
     fleet
 }
 
+/// Starts eight boards with wall clocks, whose timestamps are the longest.
+fn fleet_with_wall_clocks(pages: usize) -> Fleet {
+    let mut fleet = fleet(8, pages);
+    for at in 0..8 {
+        fleet.radio.set_clock(at, Some(0));
+    }
+    fleet
+}
+
 impl Fleet {
     fn try_list(&self, at: usize, ids: &[&str]) -> Result<(), StartError> {
         open::<Sensor, _, BUFFER>(IDS[at], ids.iter().copied(), self.flash[at].clone()).map(drop)
@@ -305,11 +314,7 @@ fn boards_that_overhear_save_frames_also_beside_boards_that_do_not() {
 fn flash_wears_as_the_guide_says() {
     let (writes, sizes) = if is_full() { (4_000, &[2, 12][..]) } else { (200, &[2][..]) };
     for &pages in sizes {
-        let mut fleet = fleet(8, pages);
-        // Timestamps from a wall clock are the longest.
-        for at in 0..8 {
-            fleet.radio.set_clock(at, Some(0));
-        }
+        let mut fleet = fleet_with_wall_clocks(pages);
 
         fleet.take_readings(writes);
         let erased = fleet.flash.iter().map(Flash::erased_pages).max().unwrap();
@@ -331,11 +336,7 @@ fn flash_wears_as_the_guide_says() {
 fn flash_wears_as_the_guide_says_when_keys_are_deleted() {
     let (keys, sizes) = if is_full() { (4_000, &[2, 12][..]) } else { (200, &[2][..]) };
     for &pages in sizes {
-        let mut fleet = fleet(8, pages);
-        // Timestamps from a wall clock are the longest.
-        for at in 0..8 {
-            fleet.radio.set_clock(at, Some(0));
-        }
+        let mut fleet = fleet_with_wall_clocks(pages);
 
         // The pauses let the boards purge each tombstone on its own, which takes the most batches.
         for key in 0..keys {

@@ -109,6 +109,10 @@ fn command(transaction: &mut Transaction<'_, Heap>, line: &str) -> String {
     }
 }
 
+fn holes(sim: &Sim, at: usize) -> u64 {
+    sim.member(at).deletion_stats().holes
+}
+
 impl Sim {
     /// Runs commands that are separated by `&` in one transaction, and returns their replies.
     fn try_run(&mut self, at: usize, lines: &str) -> Result<Vec<String>, OperationError> {

@@ -1,7 +1,7 @@
 //! Compares what a node shows with the history, and records the causes of documented limits.
 
 use rumormill_core::Value;
-use rumormill_core::causality::{Causality, Row, WINDOW};
+use rumormill_core::causality::{Row, WINDOW};
 
 use super::{ELEMENT_STAMP_US, SET, Status, World};
 use crate::deletion::history::{Origin, Reading};
@@ -60,9 +60,9 @@ impl World {
 
     /// A node's copy of the row in which a change was made.
     pub(super) fn row_of(&self, seat: usize, origin: Origin) -> Option<&Row> {
-        let Causality { members, rows, .. } = &self.member(seat).replica().causality;
-        let author = members.find(&self.cluster.ids()[origin.author])?;
-        Some(rows.get(rows.find(author, origin.epoch)?))
+        let member = self.member(seat);
+        let row = member.row_of(&self.cluster.ids()[origin.author], origin.epoch)?;
+        Some(member.replica().causality.rows.get(row))
     }
 
     /// Whether a node is missing so many earlier changes of the author that it cannot mark this one.

@@ -33,10 +33,6 @@ fn sessions(sim: &Sim, at: usize) -> usize {
     (0..USERS).filter(|user| sim.show(at, &format!("u{user}")) != "-").count()
 }
 
-fn holes(sim: &Sim, at: usize) -> u64 {
-    sim.member(at).deletion_stats().holes
-}
-
 /// The last node is down. It stores sessions that have expired there, and has no space for the others' new keys.
 fn after_maintenance(strategy: Strategy, nodes: usize) -> Sim {
     let mut options = options(strategy, 300);

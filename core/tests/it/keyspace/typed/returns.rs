@@ -6,10 +6,6 @@ use super::*;
 /// The capacity of a store in which node 2 evicts the session.
 const KEYS: usize = 200;
 
-fn holes(sim: &Sim) -> u64 {
-    sim.member(2).deletion_stats().holes
-}
-
 fn check_ins(sim: &Sim) -> u64 {
     sim.member(2).deletion_stats().check_ins
 }
@@ -44,7 +40,7 @@ fn after_evicting_a_renewed_session(strategy: Strategy) -> Sim {
         sim.run_for_ms(3);
     }
     sim.run_for_ms(20_000);
-    assert!(holes(&sim) > 0, "{}", sim.summary());
+    assert!(holes(&sim, 2) > 0, "{}", sim.summary());
     sim
 }
 
@@ -129,18 +125,18 @@ fn a_member_that_died_during_a_transfer_does_not_keep_the_holes_of_later_ones_op
     receive_part_of_transfer(&mut sim, 0, 0, &skip);
     sim.crash(0);
     sim.run_for_ms(20_000);
-    assert_eq!(holes(&sim), 1, "{}", sim.summary());
+    assert_eq!(holes(&sim, 2), 1, "{}", sim.summary());
 
     // The partition rules out another inquiry.
     sim.partition(&[2]);
     receive_part_of_transfer(&mut sim, 1, 0, &skip);
-    assert_eq!(holes(&sim), 2);
+    assert_eq!(holes(&sim, 2), 2);
 
     let successor = serde_json::json!(["w", 7, 7, 1]);
     receive_part_of_transfer(&mut sim, 1, 1, &successor);
     sim.run_for_ms(100);
 
-    assert_eq!(holes(&sim), 1, "catching up with node 1 should close its hole: {}", sim.summary());
+    assert_eq!(holes(&sim, 2), 1, "catching up with node 1 should close its hole: {}", sim.summary());
 }
 
 #[test]

@@ -123,7 +123,6 @@ fn a_late_confirmation_does_not_count_for_the_next_check_in() {
 
 #[test]
 fn a_logout_on_a_full_node_is_saved_without_another_write() {
-    let holes = |sim: &Sim| sim.member(2).deletion_stats().holes;
     let mut sim = Sim::three(Strategy::Rumor, 100);
     sim.send(0, "set session x 3000");
     sim.run_for_ms(1_000);
@@ -136,14 +135,14 @@ fn a_logout_on_a_full_node_is_saved_without_another_write() {
         sim.run_for_ms(10);
     }
     sim.run_for_ms(2_000);
-    assert!(holes(&sim) > 0, "{}", sim.summary());
+    assert!(holes(&sim, 2) > 0, "{}", sim.summary());
 
     // There is no space for a tombstone, so the deletion only closes the hole.
     sim.send(2, "del session");
     sim.run_for_ms(100);
     sim.restart(2);
 
-    assert_eq!(holes(&sim), 0, "another member could return the session: {}", sim.summary());
+    assert_eq!(holes(&sim, 2), 0, "another member could return the session: {}", sim.summary());
 }
 
 #[test]
