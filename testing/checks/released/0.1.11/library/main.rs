@@ -11,7 +11,7 @@ use rumormill_core::{Applied, Change, Config, Event, Member, Now, SliceSink, Val
 use rumormill_device::{Device, buffer_bytes};
 
 const IDS: [&str; 2] = ["a", "b"];
-const MESSAGE_BYTES: usize = 1_024;
+const MESSAGE_BYTES: usize = 2_048;
 const BUFFER: usize = buffer_bytes(&Valve::LIMITS);
 
 fixed_storage! {
@@ -69,7 +69,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     b.report_all_deletions();
 
     let key = Value::Int(7);
-    for (start_ms, change) in [(0, Change::Write { key, value: Value::Int(1) }), (60_000, Change::Delete(key))] {
+    for (start_ms, change) in [(0, Change::Write { key, value: Value::Int(1) }), (60_000, Change::Delete { key })] {
         a.update(Now::monotonic_ms(start_ms), change)?;
         for ms in (start_ms..start_ms + 60_000).step_by(100) {
             deliver(&mut a, &mut b, Now::monotonic_ms(ms));
