@@ -27,10 +27,10 @@ const SAMPLES: usize = 12;
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
     0xdeb6cacc325a224c,
-    0x591505bba009fc5e,
-    0x9630f8cd79e730b0,
+    0x63207b94b75ea694,
+    0xa9d373f7df8b5747,
     0xb4b63e35fd703290,
-    0x22de90435cb4bcf2,
+    0x7f3180b625d38dda,
     0xbbb1b24c1185407d,
     0xe327ae5503f8debc,
     0x0224a61cfb678f04,

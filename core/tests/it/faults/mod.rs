@@ -4,6 +4,7 @@ mod attacks;
 mod broken_links;
 mod clocks;
 mod cluster;
+mod gaps;
 mod network;
 mod one_node;
 mod overtaking_deletions;
