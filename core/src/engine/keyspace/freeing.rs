@@ -8,7 +8,7 @@ use crate::journal::keyspace::opening;
 use crate::rare::{Rare, reached};
 use crate::replicated::entry_id::EntryId;
 use crate::replicated::keyspace::typed_entry::Kind;
-use crate::replicated::{Anchor, Bound, GcWatermark, LwwMap, Merged, Outcome, Product, Refused, ReservedKey, Stage};
+use crate::replicated::{Anchor, Bound, GcWatermark, LwwMap, Outcome, Product, Refused, ReservedKey, Stage};
 use crate::time::Instant;
 
 /// A full store evicts an entry that has waited this long for the rest of its typed key.
@@ -452,10 +452,7 @@ impl<S: Product> Engine<S> {
         now: Instant,
     ) -> Outcome {
         let merged = self.retry_with_eviction(now, |engine| match engine.replica.merge(dot, entry) {
-            Outcome::TooFarAhead { news: false } if same_vector => {
-                let merged = engine.replica.remerge(dot, entry)?;
-                Ok(Outcome::TooFarAhead { news: merged == Merged::Applied })
-            }
+            Outcome::TooFarAhead { news: false } if same_vector => engine.replica.merge_unmarked(dot, entry),
             Outcome::Refused(refused) => Err(refused),
             outcome => Ok(outcome),
         });

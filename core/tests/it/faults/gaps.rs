@@ -4,8 +4,10 @@
 use rumormill_core::causality::WINDOW;
 use rumormill_core::storage::Limits;
 use rumormill_core::{Change, Config, Strategy, Value};
+use rumormill_sim::Joined as _;
 use serde_json::{Value as Json, json};
 
+use crate::support::one::{One, config, view};
 use crate::support::{CALM, Sim, limits};
 
 const WRITER: usize = 0;
@@ -63,4 +65,48 @@ fn entries_behind_a_gap_do_not_crowd_out_the_repair() {
         let keys: Vec<usize> = sim.nodes().map(|node| node.store().map.len()).collect();
         assert_eq!(keys, [1 + behind_gap.clone().count(); 3], "{strategy:?}");
     }
+}
+
+#[test]
+fn nodes_agree_on_a_key_whose_deletion_is_too_far_ahead_although_writes_continue() {
+    for strategy in Strategy::ALL {
+        let mut sim = cluster(strategy, 1 << 20);
+        let deletion = json!(["d", "k", stamp_of_key(&sim) + 1]);
+        sim.partition(&[WRITER]);
+
+        // A write in each tenth of the latency keeps the version vectors apart, so no repair starts.
+        for step in 0..1_500 {
+            write(&mut sim, 1 + step % 2, Value::Text("busy"));
+            sim.run_for_ms(10);
+            if step == 20 {
+                deliver_entry(&mut sim, 1 + 100, &deletion);
+                sim.restart(WRITER, None);
+                sim.heal();
+            }
+        }
+
+        let has_key: Vec<bool> = sim.nodes().map(|node| node.store().map.get(KEY).is_some()).collect();
+        assert_eq!(has_key, [has_key[RECEIVER]; 3], "{strategy:?}");
+    }
+}
+
+/// A released node applies such a deletion on arrival, and a log can have it from that time.
+#[test]
+fn a_deletion_that_is_too_far_ahead_is_applied_only_if_its_sender_has_the_same_vector() {
+    let mut one = One::new(config(1, Strategy::Rumor), &[]);
+    one.join("n1", &["n1", "n2", "n3"]);
+    one.receive("n3", r#""inc":6,"data":[["n3@6",0,["w","k",1,7]]],"msg_id":1"#);
+
+    let view = view(&[("n1", 1), ("n2", 5), ("n3", 6)]);
+    let deletion_with =
+        |sum: &str| format!(r#""inc":5,"sum":"{sum}","agree":"{view}","data":[["n3@6",99,["d","k",8]]]"#);
+    // A sum consists of the hash of the version vector and that of the state.
+    let other_hash = "1".repeat(16);
+    let same_vector = format!("{}{other_hash}", &one.sum()[..16]);
+
+    one.receive("n2", &deletion_with(&other_hash.repeat(2)));
+    assert!(one.node().store().map.get(KEY).is_some());
+
+    one.receive("n2", &deletion_with(&same_vector));
+    assert!(one.node().store().map.get(KEY).is_none());
 }

@@ -306,16 +306,16 @@ fn dots_beyond_the_window_are_not_marked<T: Subject, S: Product>(
         return Ok(());
     }
 
-    prop_assert_eq!(outcome, Outcome::TooFarAhead { news: true });
+    // A deletion is not applied before it can be marked.
+    let is_applied = change.tag != DELETE;
+    prop_assert_eq!(outcome, Outcome::TooFarAhead { news: is_applied });
     prop_assert_eq!(deliver(&mut replica, &dotted), Outcome::TooFarAhead { news: false });
     prop_assert!(!replica.causality.rows.get(id).contains(beyond));
     prop_assert_eq!(replica.causality.rows.get(id).highest(), 0);
-
-    // Deleting a missing key has no visible effect.
-    prop_assert_eq!(before == whole(&replica, T::content), change.tag == DELETE);
+    prop_assert_eq!(before != whole(&replica, T::content), is_applied);
 
     replica.skip(id, 0, beyond - 1, u64::MAX);
-    prop_assert_eq!(deliver(&mut replica, &dotted), Outcome::Covered);
+    prop_assert_eq!(deliver(&mut replica, &dotted), if is_applied { Outcome::Covered } else { Outcome::News });
     prop_assert_eq!(replica.causality.rows.get(id).frontier, beyond);
     Ok(())
 }
