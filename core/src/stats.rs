@@ -104,7 +104,9 @@ pub struct Stats {
     pub members: u64,
     /// Rows in this node's version vector. A row is one node in one epoch.
     pub rows: u64,
-    /// Deleted keys that are not yet purged. Each counts against the key capacity.
+    /// Deleted keys that wait to be confirmed and purged. Each can count against the key capacity. The tombstones that
+    /// the node [keeps](crate::LwwMap::kept_tombstones) are not included; the reply to `stats` adds them as
+    /// `kept_tombstones`.
     pub tombstones: u64,
     /// 1 while every member is known to have exactly this node's state, else 0.
     pub settled: u64,

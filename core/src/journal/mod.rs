@@ -223,12 +223,17 @@ impl<S: Storage> Journal<S> {
         self.progress.save_at = Some(now);
     }
 
-    /// Makes the next batch due immediately if any state or any purge is waiting for it.
-    pub(crate) fn flush(&mut self, now: Instant) {
+    /// If any purge is waiting for the next batch, makes that batch due as late as for a peer's change.
+    pub(crate) fn schedule_purges(&mut self, now: Instant) {
         let has_unwritten_purges = self.purged.len() > self.purged_in_flight;
         if has_unwritten_purges {
-            self.progress.save_at.get_or_insert(now);
+            self.progress.save_at.get_or_insert(now.plus_ms(WRITE_DELAY_MS));
         }
+    }
+
+    /// Makes the next batch due immediately if any state or any purge is waiting for it.
+    pub(crate) fn flush(&mut self, now: Instant) {
+        self.schedule_purges(now);
         self.progress.save_at = self.progress.save_at.map(|at| at.min(now));
     }
 

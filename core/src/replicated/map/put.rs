@@ -64,6 +64,9 @@ impl<S: Storage> LwwMap<S> {
         let Some(at) = self.put_slot(causality, dot, edit.decoded(), edit.cursor.key.root)? else {
             return Ok(Merged::Superseded);
         };
+        if edit.value.is_none() && causality.rows.is_immune(dot.row) {
+            self.count_own_deletion();
+        }
         self.settle_keyspace_after_write(causality, at, &edit.cursor.key);
         Ok(Merged::Applied)
     }
@@ -94,11 +97,11 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub(crate) fn count_edit(&self, needs: &mut Needs, edit: &Edit<'_>) {
         let Edit { id, cursor, .. } = edit;
-        let size = self.size_of(edit.value);
+        let size = self.value_size(edit.value);
         if id.is_root() {
             self.count_slot(needs, id.key, cursor.key.root, size, CREDIT_OLD_VALUE);
         } else {
-            self.count_keyspace_part(needs, id, cursor, size, CREDIT_OLD_VALUE);
+            self.count_keyspace_part(needs, id, cursor, size.unwrap_or(0), CREDIT_OLD_VALUE);
         }
     }
 

@@ -3,3 +3,4 @@
 mod deletion;
 mod floors;
 mod headroom;
+mod kept;
