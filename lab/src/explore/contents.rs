@@ -82,6 +82,16 @@ pub(super) struct Write {
 }
 
 impl Write {
+    /// Whether this is a deletion that wins over `value`.
+    pub(super) fn deletes(&self, value: &Self) -> bool {
+        self.kind == Kind::Delete && self.stamp_us >= value.stamp_us
+    }
+
+    /// Whether this is a deletion, and a message contains its entry.
+    pub(super) fn is_deletion_in(&self, line: &[u8]) -> bool {
+        let entry = || format!(r#"["d", "{KEY}", {}]"#, self.stamp_us);
+        self.kind == Kind::Delete && memchr::memmem::find(line, entry().as_bytes()).is_some()
+    }
     pub(super) fn is_in_row(&self, node: usize, epoch: u64) -> bool {
         self.node == node && self.epoch == epoch
     }
@@ -190,6 +200,11 @@ impl Contents {
             Kind::Delete => self.ignored.deleted_us.unwrap_or(0),
             Kind::Set | Kind::Counter => 0,
         }
+    }
+
+    /// Whether the node stores a tombstone that is at least as new as a deletion.
+    pub(super) fn has_tombstone_of(&self, deletion: &Write) -> bool {
+        self.stamp_us(Kind::Delete) >= deletion.stamp_us
     }
 
     /// Whether the node's frontier covers a write.

@@ -533,6 +533,7 @@ impl<S: Application> World<S> {
 
         let before = self.before(at);
         self.apply(at, &before, &input, cache)?;
+        self.note_skips(at, source, &before);
         self.note_arrival(at, source, &before);
         self.note_staged_values(at);
         self.check_step(at, &before, recipe)

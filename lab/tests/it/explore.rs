@@ -347,6 +347,27 @@ fn an_older_value_may_show_until_the_write_that_replaced_its_deletion_arrives() 
     let replayed = replay(&trail.parse().unwrap(), ON_FIXED_STORAGE).unwrap();
 
     assert_eq!(replayed.violation, None, "{}", replayed.told);
+    assert!(replayed.told.contains("Documented limit: a deleted value shows until"), "{}", replayed.told);
+}
+
+#[test]
+fn a_missing_later_write_excuses_no_return_unless_it_has_caused_a_skip() {
+    let deletion = "write store n1\nwrite delete n1\nwait\ndeliver n1>n0 2";
+    let convergence = "wait\nfire n0\ndeliver n0>n1 1\ndeliver n1>n0 3";
+    let late_write = "write store n1\ndeliver n1>n0 1";
+
+    // Without the watermark, n0 accepts the late write after it has purged the tombstone.
+    let received = format!("without Floor\nsteps\n{deletion}\n{convergence}\n{late_write}");
+    // Here n0 receives a skip, but only because n1 has purged the tombstone too soon.
+    let purged = format!("without Floor\nwithout Cut\nsteps\n{deletion}\n{late_write}");
+
+    for steps in [received, purged] {
+        let trail = format!("nodes 2\nstrategy rumor\nfanout 2\nclocks shared\ngreeted true\n{steps}");
+        let replayed = replay(&trail.parse().unwrap(), ON_FIXED_STORAGE).unwrap();
+
+        assert_eq!(replayed.skipped, [], "{}", replayed.told);
+        assert!(matches!(replayed.violation, Some(Violation::Forgot { node: 0, .. })), "{}", replayed.told);
+    }
 }
 
 #[test]

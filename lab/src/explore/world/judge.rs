@@ -3,7 +3,7 @@
 use rumormill_core::data_type::Application;
 use std::rc::Rc;
 
-use super::super::contents::{Contents, Kind};
+use super::super::contents::Contents;
 use super::super::recipe::Recipe;
 use super::super::sets::WriteSet;
 use super::super::snapshot::{self, Snapshot};
@@ -153,17 +153,6 @@ impl<S: Application> World<S> {
         }
 
         if recipe.lenient { Ok(()) } else { self.check_agreement(at) }
-    }
-
-    /// Whether a write is a deletion that a value has replaced, and a node is still missing that value. The node may
-    /// have received only a skip for the deletion, which names no key.
-    fn awaits_successor(&self, at: usize, write: &Write) -> bool {
-        let is_missing_successor = |later: &Write| {
-            later.kind == Kind::Store
-                && later.stamp_us > write.stamp_us
-                && !self.snapshots[at].contents.has_applied(later)
-        };
-        write.kind == Kind::Delete && self.writes.iter().any(is_missing_successor)
     }
 
     /// Checks that a node that restarted from its disk still stores its own visible writes of this epoch, or newer

@@ -35,9 +35,41 @@ impl<S: Application> World<S> {
             let write = &self.writes[position];
             let is_lost = before.contents.has_applied(write) && !self.snapshots[at].contents.has_applied(write);
             if write.kind == Kind::Delete && is_lost {
-                Rc::make_mut(&mut self.writes)[position].fate.lost_by.insert(at);
+                let fate = &mut Rc::make_mut(&mut self.writes)[position].fate;
+                fate.lost_by.insert(at);
+                fate.skipped_by.remove(at);
             }
         }
+    }
+
+    /// Records the replaced deletions that a message has brought into a node's frontier without their tombstones.
+    pub(super) fn note_skips(&mut self, at: usize, source: Source<'_>, before: &Before) {
+        let Source::Message(flight) = source else { return };
+
+        for position in 0..self.writes.len() {
+            let contents = &self.snapshots[at].contents;
+            let write = &self.writes[position];
+            let is_new =
+                write.kind == Kind::Delete && contents.has_applied(write) && !before.contents.has_applied(write);
+
+            // The tombstone may have arrived earlier, behind a gap, or may have been purged in this step.
+            let is_skipped = is_new && !contents.has_tombstone_of(write) && !write.is_deletion_in(&flight.packet.line);
+            if is_skipped && self.is_missing_successor(at, write) {
+                Rc::make_mut(&mut self.writes)[position].fate.skipped_by.insert(at);
+            }
+        }
+    }
+
+    /// Whether a node has received only a skip for a deletion, and is still missing a value that has replaced it.
+    pub(super) fn awaits_successor(&self, at: usize, deletion: &Write) -> bool {
+        deletion.fate.skipped_by.contains(at) && self.is_missing_successor(at, deletion)
+    }
+
+    fn is_missing_successor(&self, at: usize, deletion: &Write) -> bool {
+        let is_missing_successor = |later: &Write| {
+            later.kind == Kind::Store && !deletion.deletes(later) && !self.snapshots[at].contents.has_applied(later)
+        };
+        self.writes.iter().any(is_missing_successor)
     }
 
     /// Marks the values that wait for a node's disk, although the node has already received their deletion.
@@ -47,9 +79,7 @@ impl<S: Application> World<S> {
             let contents = &self.snapshots[at].contents;
             let value = &self.writes[position];
             let is_staged = value.kind == Kind::Store && value.is_in_row(at, epoch) && !contents.has_applied(value);
-            let deletes_it = |write: &Write| {
-                write.kind == Kind::Delete && write.stamp_us >= value.stamp_us && contents.has_applied(write)
-            };
+            let deletes_it = |write: &Write| write.deletes(value) && contents.has_applied(write);
 
             if is_staged && self.writes.iter().any(deletes_it) {
                 Rc::make_mut(&mut self.writes)[position].fate.is_deleted_while_staged = true;
@@ -94,10 +124,18 @@ impl<S: Application> World<S> {
             Limit::RemovedSender
         } else if self.beats_later_write(position, before) {
             Limit::SlowClock
+        } else if self.writes.iter().any(|write| write.deletes(value) && self.awaits_successor(at, write)) {
+            Limit::SkippedDeletion
         } else {
             return;
         };
-        Rc::make_mut(&mut self.writes)[position].fate.escape = Some(limit);
+
+        let fate = &mut Rc::make_mut(&mut self.writes)[position].fate;
+        if limit == Limit::SkippedDeletion {
+            fate.is_shown_after_skip = true;
+        } else {
+            fate.escape = Some(limit);
+        }
     }
 
     /// Whether a dead process has sent a value to a node that lost its deletion in a crash. Once that node has learned
@@ -125,17 +163,19 @@ impl<S: Application> World<S> {
     /// older timestamp. A key with an older value shows no sign of the purge, so a late copy counts as new.
     fn beats_later_write(&self, position: usize, before: &Before) -> bool {
         let value = &self.writes[position];
-        let deletes_it = |write: &Write| write.kind == Kind::Delete && write.stamp_us >= value.stamp_us;
-        let mut since_deletion = self.writes[position..].iter().skip_while(|write| !deletes_it(write));
+        let mut since_deletion = self.writes[position..].iter().skip_while(|write| !write.deletes(value));
 
         let was_stored = |write: &Write| write.kind == Kind::Store && before.contents.holds(write, &self.writes);
         before.watermark_us >= value.stamp_us && since_deletion.any(was_stored)
     }
 
-    /// The limit by which a live node stores a deleted value, if any.
+    /// The limit by which a live node stores a deleted value, or has shown one for a while, if any.
     pub(in crate::explore) fn met_limit(&self) -> Option<Limit> {
         let is_stored = |write: &Write| self.live_nodes().any(|(_, node)| node.contents.holds(write, &self.writes));
-        self.writes.iter().find_map(|write| write.fate.escape.filter(|_| is_stored(write)))
+        let escape = self.writes.iter().find_map(|write| write.fate.escape.filter(|_| is_stored(write)));
+
+        let was_shown = self.writes.iter().any(|write| write.fate.is_shown_after_skip);
+        escape.or(was_shown.then_some(Limit::SkippedDeletion))
     }
 
     /// A hash of the fates of all writes. They depend on the order of steps at different nodes, which no node's history
