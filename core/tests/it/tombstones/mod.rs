@@ -4,3 +4,4 @@ mod deletion;
 mod floors;
 mod headroom;
 mod kept;
+mod waits;
