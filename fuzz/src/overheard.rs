@@ -44,7 +44,7 @@ pub trait Sensor {
 /// Starts node `at` of these ids in an incarnation, at a time in milliseconds.
 pub type Boot = fn(usize, &[&str], u64, u64) -> Box<dyn Sensor>;
 
-/// The nodes of this checkout. `testing/campaigns/simulation/overheard` includes the same file for a released core.
+/// The nodes of this checkout. `testing/checks/released/overhearing.rs` includes the same file for a released core.
 pub mod current {
     use rumormill_core as version;
 
