@@ -102,17 +102,41 @@ pub struct Outgoing<'e, S: Product> {
 
 opaque_debug!(impl[S: Product] Outgoing<'_, S>, "Outgoing");
 
-/// `Ok` if the message lists all incarnations that the peer may be missing; otherwise the member at which the next list
-/// starts.
+/// How much of a list a message contains.
 #[derive(Clone, Copy, Debug)]
-pub struct Named(Result<(), u32>);
+enum Extent {
+    Whole,
+    /// The list ends before this item, with which the next message starts.
+    TruncatedAt(u32),
+}
+
+impl Extent {
+    #[inline]
+    const fn is_whole(self) -> bool {
+        matches!(self, Self::Whole)
+    }
+
+    #[inline]
+    const fn first_omitted(self) -> Option<u32> {
+        match self {
+            Self::Whole => None,
+            Self::TruncatedAt(item) => Some(item),
+        }
+    }
+}
+
+/// Which incarnations a message lists.
+#[derive(Clone, Copy, Debug)]
+pub struct Named {
+    /// The incarnations that the peer may be missing. An item is the index of a member.
+    incarnations: Extent,
+}
 
 /// Which rows a digest lists.
 #[derive(Clone, Copy, Debug)]
 pub struct Listed {
-    /// `Ok` if the digest lists all rows that have advanced and all rows of current epochs; otherwise the step at which
-    /// it was truncated.
-    rows: Result<(), u32>,
+    /// The required rows, such as those that have advanced and those of current epochs. An item is a step of the scan.
+    rows: Extent,
     /// The past-epoch row at which the next digest resumes. `None` if the digest is only a sample.
     past_from: Option<u32>,
 }
@@ -211,8 +235,26 @@ impl<S: Product> Gossip<S> {
         Outgoing { gossip: self, plan, control: offer.control, start, selection }
     }
 
-    /// A message starts with the rumors of its push. If the window is open, an answer then carries all that the peer is
-    /// missing, and any other message the recent changes.
+    /// Decides which entries a message carries. It starts with the membership notice if there is one, and otherwise
+    /// with the rumors of its push. The first case that applies decides what follows:
+    ///
+    /// | case | further entries |
+    /// |---|---|
+    /// | 1. The peer is not a member, or has this node's state | none, and no rumors either |
+    /// | 2. Entries are withheld, or this node is polling after a restart | none, and no rumors either |
+    /// | 3. The message is part of a last burst | all that the peer has not reported, regardless of the window |
+    /// | 4. The send window is closed | none |
+    /// | 5. `relay` knows nothing about the peer, and would send much | none |
+    /// | 6. The notice goes to a member that may have restarted | none |
+    /// | 7. The message is a delta, such as an answer | all that the peer is missing |
+    /// | 8. `rumor` sends it unrequested, to a peer that keeps up | the recent changes |
+    /// | 9. Any other | none |
+    ///
+    /// - In cases 2, 4 and 5, a delta of `relay` asks for the peer's digest instead.
+    /// - In cases 5 to 7, a delta to a diverged peer ends with a repair, which resends all entries.
+    /// - Case 8 sends all that the peer is missing with a notice, on the tick lane, and with the keyspace.
+    /// - While the peer is missing part of a continued row, no rumors are sent. A push then counts as a delta in case 7,
+    ///   and case 8 sends all that the peer is missing.
     fn select<'e>(&'e self, plan: &'e Plan, offer: &Offer<'e>, replica: &'e Replica<S>) -> Selection<'e, S> {
         let Plan { to: peer, reasons, .. } = *plan;
         let peers = &self.shared.peers;
@@ -363,15 +405,15 @@ impl<S: Product> Gossip<S> {
     /// Records which incarnations and rows a message has listed, so that the next one can list the others.
     #[inline]
     fn record_lists_sent(&mut self, plan: &Plan, named: Named, listed: Listed, rows: &mut Rows<S>) {
-        match named {
-            Named(Ok(())) => self.shared.peers.record_view_sent(plan.to, self.shared.view_name(), plan.now),
-            Named(Err(next)) => self.shared.peers.set_incarnations_from(plan.to, next),
+        match named.incarnations {
+            Extent::Whole => self.shared.peers.record_view_sent(plan.to, self.shared.view_name(), plan.now),
+            Extent::TruncatedAt(next) => self.shared.peers.set_incarnations_from(plan.to, next),
         }
 
         let version = rows.seal();
         self.shared.make_dormant(rows, version);
         if let Some(past_from) = listed.past_from {
-            let listed_version = listed.rows.is_ok().then_some(version);
+            let listed_version = listed.rows.is_whole().then_some(version);
             self.shared.peers.set_listed(plan.to, listed_version, past_from);
         }
     }
@@ -434,7 +476,7 @@ impl Ended {
             }
             Phase::Done => {
                 // Resume a truncated digest at the first row that did not fit.
-                let step = self.listed.rows.err().unwrap_or(0);
+                let step = self.listed.rows.first_omitted().unwrap_or(0);
                 // A message that was not part of a repair leaves the repair position unchanged.
                 let repaired_to = if self.repairs || step > 0 { 0 } else { before.repaired_to };
                 Some(Resume { row: self.first.wrapping_add(step), repaired_to })
@@ -521,7 +563,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
 
     /// Writes entries until the page is full. Apart from rumors, only rows listed in the digest are included.
     pub fn entries(&self, listed: Listed, page: &mut impl Page) -> Ended {
-        let (end, last) = self.selection.write(self.start, listed.rows.err(), page);
+        let (end, last) = self.selection.write(self.start, listed.rows.first_omitted(), page);
         let is_complete = end.phase == Phase::Done;
 
         // After a truncated burst, ask for the peer's digest. The rest is sent when it replies.

@@ -1,6 +1,6 @@
 //! The two lists that precede the entries of a message: the members' incarnations, and the rows of the digest.
 
-use super::{Listed, Named, Outgoing};
+use super::{Extent, Listed, Named, Outgoing};
 use crate::causality::{Row, RowId};
 use crate::gossip::peers::DigestProgress;
 use crate::header::Want;
@@ -29,7 +29,7 @@ impl<S: Product> Outgoing<'_, S> {
         let shared = &self.gossip.shared;
         let is_stale = shared.peers.is_old_incarnation(to);
         if !is_stale && !shared.is_missing_view(to) {
-            return Named(Ok(()));
+            return Named { incarnations: Extent::Whole };
         }
 
         // A stale peer bumps its incarnation when it sees a higher one under its own name.
@@ -43,14 +43,14 @@ impl<S: Product> Outgoing<'_, S> {
         let max = if self.is_brief() { SAMPLE_LEN } else { u32::MAX };
         for ((node, incarnation), count) in others.zip(0..) {
             if count == max {
-                return Named(Err(node.0));
+                return Named { incarnations: Extent::TruncatedAt(node.0) };
             }
             let fits = write(node, incarnation);
             if !fits {
-                return Named(Err(node.0));
+                return Named { incarnations: Extent::TruncatedAt(node.0) };
             }
         }
-        Named(Ok(()))
+        Named { incarnations: Extent::Whole }
     }
 
     /// Lists the rows of the digest, starting with the row of the first entry.
@@ -66,7 +66,7 @@ impl<S: Product> Outgoing<'_, S> {
         let is_brief = self.is_brief();
 
         let required = self.list_required_rows(progress, is_brief, &mut write);
-        let past_from = if required.is_ok() && self.plan.is_member {
+        let past_from = if required.is_whole() && self.plan.is_member {
             self.list_other_rows(progress, is_brief, &mut write)
         } else {
             progress.past_from
@@ -95,14 +95,14 @@ impl<S: Product> Outgoing<'_, S> {
         is_current_epoch || has_advanced || self.selection.is_missing_data(id, row)
     }
 
-    /// Lists the required rows. If one does not fit, returns its step as the error.
+    /// Lists the required rows, up to the first one that does not fit.
     #[inline]
     fn list_required_rows(
         &self,
         progress: DigestProgress,
         is_brief: bool,
         write: &mut impl FnMut(RowId, u64) -> bool,
-    ) -> Result<(), u32> {
+    ) -> Extent {
         let rows = &self.selection.replica.causality.rows;
         let first_step = self.start.step_of_rows();
         for step in self.selection.steps(first_step, first_step + self.selection.row_count()) {
@@ -114,10 +114,10 @@ impl<S: Product> Outgoing<'_, S> {
 
             let fits = write(id, row.frontier);
             if !fits {
-                return Err(step);
+                return Extent::TruncatedAt(step);
             }
         }
-        Ok(())
+        Extent::Whole
     }
 
     /// Lists a sample of the rows that are not required, or all of them while a difference from the peer is
