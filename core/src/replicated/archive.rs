@@ -1,5 +1,8 @@
 //! Archives: rows that take over the entries of departed nodes, so that those nodes' names and rows can be dropped.
 //!
+//! Only the deprecated call `Member::archive` creates archives, and no current program makes it. Nodes must still read
+//! and merge them, because the data of version 0.1.1 can contain some.
+//!
 //! An archive is a row of the node [`ARCHIVE`], which is never a member. One node creates it in a single step, and it
 //! never grows. It contains:
 //!

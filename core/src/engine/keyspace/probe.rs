@@ -7,6 +7,16 @@
 //! | `Holdings` | the dots that the sender stores | `Dead`, or `DeadSoFar` if the receiver may have missed deletions |
 //! | `Holes` | the sender's holes | `Fates` |
 //! | `Hello` | nothing; the sender has switched its feature level | gossip |
+//!
+//! The format has no fields for some of this content, so a probe borrows those of gossip:
+//!
+//! | field | in | meaning |
+//! |---|---|---|
+//! | incarnations | `Confirm`, from level 2 on | the members that the sender cannot reach, each with a number that identifies its outage |
+//! | digest rows with frontier 0 | any probe | the higher feature levels that the sender allows; real rows are omitted at frontier 0 |
+//! | skips | `Holdings`, `Holes`, `Dead`, `DeadSoFar` | the listed ranges of dots, alternating with the gaps between them |
+//! | `full` | `Holdings` | the request is a handover (`handover.rs`), and lists dead dots instead of stored ones |
+//! | `full` | `Dead`, `DeadSoFar` | the response covers the whole request, so the pass may go on to its next page |
 
 use core::ops;
 
@@ -122,8 +132,8 @@ impl<S: Product> Context<'_, S> {
 
     /// Queues the response to a list of the dots that a peer stores.
     fn queue_dead<'m>(&mut self, to: NodeIndex, id: u32, holdings: &impl Lists<'m>) {
-        // A node with a task may store deleted values itself, and a hole may be a deletion. It cannot report either, so
-        // `DeadSoFar` makes the requester ask the other peers too.
+        // A node that still needs a resync pass (a *task* in `resync.rs`) may store deleted values itself, and a hole
+        // may be a deletion. It cannot report either, so `DeadSoFar` makes the requester ask the other peers too.
         let mut is_certain = !self.needs_resync();
         let replica = &*self.replica;
         let outbox = &mut self.state.outbox;
@@ -241,11 +251,14 @@ impl<S: Product> Context<'_, S> {
         }
         if kind == ProbeKind::Holdings {
             match self.state.resync.cursor(id) {
+                // The first request of a pass only fetches the source's version vector. It lists nothing, so the next
+                // page starts at the first dot.
                 Some(Cursor::Start) => self.state.resync.note_listed(Cursor::FIRST),
                 Some(Cursor::After(start)) => {
                     let next = ranges.write_holdings(&self.replica.store.map, start);
                     self.state.resync.note_listed(next);
                 }
+                // Nothing is left to list, or the request belongs to a handover or to a pass that has moved on.
                 Some(Cursor::End) | None => {}
             }
         }

@@ -15,7 +15,7 @@ use crate::wire::gossip::{Lists, Note};
 pub(super) struct SkipNotes {
     /// The sender's horizon for the chunk's row.
     horizon: u64,
-    /// Whether the skipped dots are holes of the sender.
+    /// What the sender knows about the skipped dots. They are dead unless a note has declared them holes.
     kind: SkipKind,
 }
 

@@ -222,6 +222,9 @@ impl Delivery {
 
     /// Processes an echo and stops waiting for the message that it acknowledges. Entries sent after that message get
     /// another `loss_timeout_us`. Returns an RTT sample in microseconds if the message's send time is still known.
+    ///
+    /// `acknowledges` is whether the echo may end the wait. That is always so, unless a test has disabled
+    /// [`Rule::Echo`](crate::gossip::Rule::Echo); the peer's digest must then also show all that this node has.
     pub(super) fn handle_echo(
         &mut self,
         echo: Ack,

@@ -85,8 +85,12 @@ mod arg {
 const LONG: usize = 9;
 const SHORT: usize = 5;
 const VARINT_MAX: usize = 10;
-/// Maximum size of a string's length prefix, including its two type bits.
+/// Maximum size of the length prefix of a string or an entry, including its type bits.
 const LENGTH: usize = 3;
+/// Sizes of the length prefix of a node id or row name, of a message type or other code, and of an entry's tag.
+const NAME_LENGTH: usize = 1;
+const CODE: usize = 1;
+const TAG: usize = 1;
 /// Sizes of the digest hashes and the view hash, in bytes.
 const SUM: usize = 16;
 const VIEW: usize = 8;
@@ -100,20 +104,39 @@ impl Compact {
     #[must_use]
     #[inline(always)]
     pub const fn min_bytes(limits: &Limits, relay: bool) -> usize {
-        let control = if relay { 4 * SHORT + SHORT + LONG + limits.id_bytes + 1 } else { 0 };
-        2 + SHORT + LONG + SUM + VIEW + control + Self::part_sizes(limits).must
+        // The message type, the flags, the sender's incarnation and the two hashes.
+        let header = CODE + SHORT + LONG + SUM + VIEW;
+        let no_incarnations = CODE;
+
+        // `ord`, `turn` and `flush`.
+        let numbers = 3 * SHORT;
+        // The echoed ordinal and incarnation, and the time for which the echo was held.
+        let echo = SHORT + LONG + SHORT;
+        let relay_id = NAME_LENGTH + limits.id_bytes;
+        let control = if relay { numbers + echo + relay_id } else { 0 };
+
+        header + control + no_incarnations + Self::part_sizes(limits).must
     }
 
     #[inline(always)]
     const fn part_sizes(limits: &Limits) -> Sizes {
-        let name = 2 + limits.id_bytes + 1 + INCARNATION;
+        // The longest name of a row is the string `id@epoch`. In a digest, the frontier follows.
+        let name = CODE + NAME_LENGTH + limits.id_bytes + "@".len() + INCARNATION;
         let digest_row = name + LONG;
+        let random_marker = CODE;
+
         // A write contains two strings and a timestamp. A counter cell of another row contains that row's name.
         let write = 2 * (LENGTH + limits.text_bytes) + VARINT_MAX;
         let cell = name + VARINT_MAX;
-        let entry = 1 + name + LONG + LENGTH + 1 + if write > cell { write } else { cell };
-        let tail = 2 + VARINT_MAX;
-        Sizes { must: digest_row + 1 + entry + tail, tail, digest_row, entry }
+        let arguments = if write > cell { write } else { cell };
+
+        // The code `DATA`, the row and the preceding dot.
+        let chunk_start = CODE + name + LONG;
+        let entry = chunk_start + LENGTH + TAG + arguments;
+
+        // The ends of the chunk and of the message, and the integer with the message id.
+        let tail = 2 * CODE + VARINT_MAX;
+        Sizes { must: digest_row + random_marker + entry + tail, tail, digest_row, entry }
     }
 }
 
@@ -202,6 +225,8 @@ impl Form for Compact {
         match bare(entry) {
             Some(int) => varint_len(int << 1),
             None => {
+                // This integer is 1 more than the one that `entry` writes, which adds a byte for bodies of 62 and 8,190
+                // bytes. Callers only need an upper bound, and an exact one would move the points of truncation.
                 let len = body_len(entry);
                 varint_len((item::ENTRY + len as u64) << 1) + len
             }
