@@ -1,10 +1,13 @@
 //! Tombstones that wait longer than the agreement or the GC rounds require, because those do not cover an older write
 //! of their key.
 
-use rumormill_core::Strategy;
+use rumormill_core::{Change, Strategy, Value};
 use rumormill_sim::Joined as _;
 
+use crate::support::disk::{self, Disk, at};
 use crate::support::one::{One, config, view};
+
+const KEY: Value<'_> = Value::Text("k");
 
 /// A node at level 0, and its only peer `n2`, whose messages the test writes.
 struct Scripted {
@@ -46,6 +49,10 @@ impl Scripted {
 
     fn tombstones(&mut self) -> usize {
         self.one.node().store().map.tombstones()
+    }
+
+    fn has_key(&self) -> bool {
+        self.one.node().store().map.get(KEY).is_some()
     }
 }
 
@@ -95,4 +102,78 @@ fn changes_of_the_view_do_not_shorten_the_wait_after_a_gap_has_closed() {
 
     pair.complete_round(2);
     assert_eq!(pair.tombstones(), 0);
+}
+
+/// The two changes of the peer's previous process: it has written [`KEY`], and then deleted it.
+const OLD_WRITE: &str = r#""data":[["n2@5",0,["w","k",1,6]]]"#;
+const OLD_DELETION: &str = r#""data":[["n2@5",1,["d","k",7]]]"#;
+
+/// Fails without `delay_tombstones_behind_gap`. In the first rounds of a view, the start of the view delays the
+/// tombstone as well.
+#[test]
+fn a_tombstone_that_arrives_behind_a_gap_in_a_later_round_waits_for_the_deleted_write() {
+    let mut pair = Scripted::new(6);
+    for round in 0..4 {
+        pair.complete_round(round);
+    }
+
+    // Three rounds would purge a tombstone in the frontier.
+    pair.receive_disagreeing(OLD_DELETION);
+    for round in 4..7 {
+        pair.complete_round(round);
+    }
+
+    pair.receive_disagreeing(OLD_WRITE);
+    assert!(!pair.has_key());
+
+    for round in 7..10 {
+        pair.complete_round(round);
+    }
+    assert_eq!(pair.tombstones(), 0);
+}
+
+/// Fails without `unmark_behind_gap`.
+#[test]
+fn a_deletion_that_was_purged_behind_a_gap_is_resent_once_the_gap_closes() {
+    // Its author is gone, and no peer reports the write, so the node takes the gap for final.
+    let mut pair = Scripted::new(6);
+    pair.receive_disagreeing(OLD_DELETION);
+    pair.agree();
+    assert_eq!(pair.tombstones(), 0);
+
+    // The peer has received both changes after all. It sends whatever the node's digest does not show.
+    pair.receive_disagreeing(&format!(r#""digest":{{"n2@5":2}},{OLD_WRITE},"want":1"#));
+    pair.one.run_for_ms(1_000);
+    let answer = pair.one.sent.last().unwrap();
+    if answer.body["digest"]["n2@5"] == 1 {
+        pair.receive_disagreeing(&format!(r#""digest":{{"n2@5":2}},{OLD_DELETION}"#));
+    }
+
+    assert!(!pair.has_key());
+}
+
+/// Fails without the wait for a staged write in `purge_tombstones_up_to`.
+#[test]
+fn a_tombstone_outlasts_an_older_write_that_waits_for_the_disk() {
+    let mut disk = Disk::default();
+    let mut node = disk::begun(disk::limits(), &mut disk, r#"["n1","n2"]"#);
+    let mut peer = disk::peer();
+
+    // No digest shows the write until it is saved, so the nodes agree on a state with only the deletion.
+    disk::ask(&mut node, at(0), r#""type":"write","key":"k","value":1"#);
+    peer.update(at(10), Change::Delete { key: KEY }).unwrap();
+    for ms in (10..5_000).step_by(10) {
+        disk::talk_once(&mut node, &mut peer, ms);
+    }
+    assert_eq!(peer.store().map.tombstones(), 0);
+
+    for ms in (5_000..10_000).step_by(10) {
+        disk::sync(&mut node, &mut disk, at(ms));
+        disk::talk_once(&mut node, &mut peer, ms);
+    }
+
+    assert_eq!(node.replica().own_seq(), 1, "the write should be applied");
+    assert_eq!(node.store().map.get(KEY), None);
+    assert_eq!(peer.store().map.get(KEY), None);
+    assert_eq!(node.store().map.tombstones(), 0);
 }
