@@ -266,7 +266,20 @@ fn low_latency_meets_challenge_3d_with_late_messages() {
 }
 
 /// The median of a run is about 920 ms and varies by chance, so a rare run misses its limit of one second
-/// (docs/results.md). That limit therefore applies to the mean of the runs, and the others to each run.
+/// (docs/results.md). That limit therefore applies to the mean of the runs. Chance does not explain a run at 1,050 ms,
+/// which is six standard deviations above the average.
+fn medians_meet_challenge_3e(medians_ms: &[u64]) -> bool {
+    let mean_ms = medians_ms.iter().sum::<u64>() / medians_ms.len() as u64;
+    mean_ms < 1_000 && medians_ms.iter().all(|median_ms| *median_ms < 1_050)
+}
+
+#[test]
+fn fast_runs_do_not_excuse_a_slow_one() {
+    assert!(medians_meet_challenge_3e(&[920, 920, 1_049]));
+    assert!(!medians_meet_challenge_3e(&[920, 920, 1_050]));
+    assert!(!medians_meet_challenge_3e(&[1_000, 1_000, 1_000]));
+}
+
 #[test]
 fn low_traffic_meets_challenge_3e_with_late_messages() {
     let mut medians_ms = Vec::new();
@@ -278,6 +291,5 @@ fn low_traffic_meets_challenge_3e_with_late_messages() {
         medians_ms.push(median_ms);
     }
 
-    let mean_ms = medians_ms.iter().sum::<u64>() / medians_ms.len() as u64;
-    assert!(mean_ms < 1_000, "{medians_ms:?}");
+    assert!(medians_meet_challenge_3e(&medians_ms), "{medians_ms:?}");
 }

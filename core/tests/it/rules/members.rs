@@ -37,14 +37,21 @@ fn a_responsive_member_gets_values_despite_messages_in_flight() {
         receive_all(&mut one, "n3");
 
         let before = one.sent_to("n2").len();
-        for value in 0..6 {
-            one.update(Change::Broadcast(Value::Int(7_000 + value)));
+        let values = 7_000..7_006;
+        for value in values.clone() {
+            one.update(Change::Broadcast(Value::Int(value)));
             one.run_for_ms(250);
         }
 
         let sent = one.sent_to("n2").split_off(before);
-        let has_value = |sent: &Sent| sent.data().is_empty() || sent.data().contains(",700");
-        assert!(sent.len() > 2 && sent.iter().all(has_value), "{strategy:?}: {sent:?}");
+        for value in values {
+            let has_value = |sent: &Sent| sent.data().contains(&format!(",{value}"));
+            assert!(sent.iter().any(has_value), "{strategy:?}, {value}: {sent:?}");
+        }
+
+        // A membership notice would replace the values once two messages are unanswered.
+        let is_only_notice = |sent: &Sent| !sent.data().is_empty() && !sent.data().contains(",700");
+        assert!(sent.len() > 2 && !sent.iter().any(is_only_notice), "{strategy:?}: {sent:?}");
     }
 }
 
