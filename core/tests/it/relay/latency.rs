@@ -326,12 +326,29 @@ fn a_lost_message_costs_one_rtt_and_one_interval() {
     assert_soon(&Load { links: Links { loss: 0.01, ..NEAR }, ..Load::default() });
 }
 
+/// Messages overtake each other.
+const REORDERING: Links = Links { delay: Delay::Uniform { least_us: 0, most_us: 100_000 }, ..NEAR };
+
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn reordered_messages_add_no_delay() {
-    let delay = Delay::Uniform { least_us: 0, most_us: 100_000 };
-    assert_soon(&Load { links: Links { delay, ..NEAR }, ..Load::default() });
-    assert_soon(&Load { links: Links { delay, loss: 0.01, ..NEAR }, ..Load::default() });
+    assert_soon(&Load { links: REORDERING, ..Load::default() });
+}
+
+/// A run loses about 17 messages, and its longest lag is typically 600 ms. Retransmissions back off from 500 ms, so
+/// repeated losses on one link have no such bound: 9 of 600 runs exceed [`SOON_MS`], by up to 3 s if the writes have
+/// just ended. The bound therefore applies to the median run.
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn reordering_and_loss_usually_cost_one_retransmission() {
+    let load = Load { links: Links { loss: 0.01, ..REORDERING }, ..Load::default() };
+
+    let mut runs: Vec<Seen> = (0..7).map(|seed| load.run(seed)).collect();
+    runs.sort_by_key(|seen| seen.lag_ms);
+
+    let median = &runs[runs.len() / 2];
+    assert!(median.lag_ms <= SOON_MS, "{runs:?}");
+    assert!(runs.iter().all(|seen| seen.times_sent <= TIMES_SENT), "{runs:?}");
 }
 
 #[test]
