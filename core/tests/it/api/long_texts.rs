@@ -162,12 +162,13 @@ fn a_string_longer_than_the_window_is_still_transferred() {
         sim.fall_silent(600_000);
         sim.assert_equal_states();
 
-        // The nodes receive twice the state plus duplicates, because an entry is in flight for longer than the first
-        // retry interval. A faster link stays below 3 times the state (`faults/cluster.rs`).
+        // The node receives the state before and after its restart. Duplicates add about as much once more, because an
+        // entry is in flight for longer than the first retry interval. Their number varies with the seed: the totals
+        // of 200 seeds reach 4.2 times the state with `rumor`, and 4.5 times with `relay`.
         let state: u64 = longest_texts().iter().map(|_| 3 * TEXT_BYTES_MAX as u64).sum();
         let times = match strategy {
-            Strategy::Rumor => 4,
-            Strategy::Relay => 13,
+            Strategy::Rumor => 5,
+            Strategy::Relay => 6,
         };
         let received = sim.traffic()[2].addressed_bytes;
         assert!(received < times * state, "{strategy:?}: {received} bytes for a state of {state}");
