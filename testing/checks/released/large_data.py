@@ -14,8 +14,8 @@ VERSION = "0.1.3"
 NAME_BYTES = 4 << 20
 # The names are plain, in need of escapes, and binary.
 NAMES = sorted([b"n" * NAME_BYTES, b"\x01" * NAME_BYTES, random.Random(0).randbytes(NAME_BYTES)])
-# RENAME moves all members in one transaction.
-MEMBERS = 150_000
+# The release itself renames a set only up to 100,000 members.
+MEMBERS = 100_001
 
 
 def wait_for_reply(node: RedisService, command: Command, expected: object) -> None:
