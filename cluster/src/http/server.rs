@@ -2,9 +2,11 @@
 
 use std::convert::Infallible;
 use std::error::Error;
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -51,40 +53,52 @@ async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, 
     let router = TowerToHyperService::new(router(app.clone()));
     let connection_stops = stops.clone();
 
-    let accept_all = async {
-        loop {
-            let Some(slot) = slots.acquire().await else { return };
-            let stream = match listener.accept().await {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    // Out of file descriptors, or the client has already disconnected.
-                    tracing::debug!("cannot accept a connection: {error}");
-                    sleep(ACCEPT_RETRY_INTERVAL).await;
-                    continue;
-                }
-            };
-
-            let app = app.clone();
-            let router = router.clone();
-            let stops = connection_stops.clone();
-            let tls = tls.as_ref().map(|tls| Arc::clone(&tls.borrow()));
-            let timer = HeaderTimer::new(&slots);
-            tokio::spawn(async move {
-                let answer = |request| serve_request(&app, &router, request);
-                if let Err(why) = serve_one(stream, tls, timer, answer, stops).await {
-                    tracing::debug!("HTTP connection failed: {why}");
-                    app.handle.counts().one(Count::HttpBroken);
-                }
-                drop(slot);
-            });
+    let serve_connection = |(stream, _), timer| {
+        let app = app.clone();
+        let router = router.clone();
+        let stops = connection_stops.clone();
+        let tls = tls.as_ref().map(|tls| Arc::clone(&tls.borrow()));
+        async move {
+            let answer = |request| serve_request(&app, &router, request);
+            if let Err(why) = serve_one(stream, tls, timer, answer, stops).await {
+                tracing::debug!("HTTP connection failed: {why}");
+                app.handle.counts().one(Count::HttpBroken);
+            }
         }
     };
     tokio::select! {
-        () = accept_all => {}
+        () = accept_all(&slots, |context| listener.poll_accept(context), serve_connection) => {}
         _ = stops.wait_for(|stops| *stops) => {}
     }
 
     slots.all_free().await;
+}
+
+/// Serves each connection in a task of its own, once it has a slot.
+async fn accept_all<C, F: Future<Output = ()> + Send + 'static>(
+    slots: &Arc<Slots>,
+    mut poll_accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<C>>,
+    serve_connection: impl Fn(C, HeaderTimer) -> F,
+) {
+    loop {
+        let connection = match poll_fn(&mut poll_accept).await {
+            Ok(connection) => connection,
+            Err(error) => {
+                // Out of file descriptors, or the client has already disconnected.
+                tracing::debug!("cannot accept a connection: {error}");
+                sleep(ACCEPT_RETRY_INTERVAL).await;
+                continue;
+            }
+        };
+
+        // Waiting for a slot closes idle connections, so it must not start before a client needs one.
+        let Some(slot) = slots.acquire().await else { return };
+        let served = serve_connection(connection, HeaderTimer::new(slots));
+        tokio::spawn(async move {
+            served.await;
+            drop(slot);
+        });
+    }
 }
 
 async fn serve_one<F: Future<Output = Response<Body>>>(
@@ -160,6 +174,7 @@ fn ignore_idle_timeout(done: hyper::Result<()>, has_served: bool) -> hyper::Resu
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+    use tokio::sync::mpsc;
     use tokio::time::Instant;
 
     use super::super::slots::{IDLE_CONNECTION_BYTES, IDLE_TIMEOUT};
@@ -172,24 +187,31 @@ mod tests {
     /// A port whose connections are in memory, so that the clock can be paused.
     struct Port {
         slots: Arc<Slots>,
+        backlog: mpsc::UnboundedSender<DuplexStream>,
         stop: watch::Sender<bool>,
     }
 
     impl Port {
         fn new(buffer_bytes: usize) -> Self {
-            Self { slots: Arc::new(Slots::new(LIMIT, buffer_bytes)), stop: watch::Sender::new(false) }
+            let slots = Arc::new(Slots::new(LIMIT, buffer_bytes));
+            let (backlog, mut waiting) = mpsc::unbounded_channel::<DuplexStream>();
+            let (stop, stops) = watch::channel(false);
+
+            let poll_accept = move |context: &mut Context<'_>| {
+                waiting.poll_recv(context).map(|stream| stream.ok_or(io::ErrorKind::NotConnected.into()))
+            };
+            let serve_connection = move |stream, timer| {
+                let answer = |_| async { Response::new(Body::empty()) };
+                serve_requests(Box::new(stream), timer, answer, stops.clone()).map(drop)
+            };
+            let loop_slots = Arc::clone(&slots);
+            tokio::spawn(async move { accept_all(&loop_slots, poll_accept, serve_connection).await });
+            Self { slots, backlog, stop }
         }
 
-        /// Waits for a slot, as a client does in the listener's backlog.
-        async fn connect(&self) -> DuplexStream {
-            let slot = self.slots.acquire().await;
+        fn connect(&self) -> DuplexStream {
             let (client, server) = duplex(1_024);
-            let answer = |_| async { Response::new(Body::empty()) };
-            let served = serve_requests(Box::new(server), HeaderTimer::new(&self.slots), answer, self.stop.subscribe());
-            tokio::spawn(async move {
-                let _ = served.await;
-                drop(slot);
-            });
+            self.backlog.send(server).unwrap();
             client
         }
 
@@ -197,7 +219,7 @@ mod tests {
         async fn open_pool(&self, size: usize) -> Vec<DuplexStream> {
             let mut pool = Vec::new();
             for _ in 0..size {
-                let mut client = self.connect().await;
+                let mut client = self.connect();
                 assert!(is_answered(&mut client).await);
                 pool.push(client);
             }
@@ -236,7 +258,7 @@ mod tests {
     async fn the_first_headers_do_not_get_the_idle_timeout() {
         let port = Port::new(usize::MAX);
         for sent in [&[], &REQUEST[..20]] {
-            let mut client = port.connect().await;
+            let mut client = port.connect();
             client.write_all(sent).await.unwrap();
 
             assert_eq!(time_until_closed(&mut client).await, HEADER_TIMEOUT);
@@ -255,6 +277,26 @@ mod tests {
 
         let _probe = port.open_pool(1).await;
         assert_eq!(started.elapsed(), HEADER_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connections_stay_at_the_limit_while_no_client_waits() {
+        let port = Port::new(usize::MAX);
+        let mut long_idle = port.open_pool(LIMIT / 8).await;
+        sleep(2 * HEADER_TIMEOUT).await;
+        let mut newly_idle = port.open_pool(LIMIT / 8).await;
+        let mut busy = port.open_pool(LIMIT - LIMIT / 4).await;
+
+        for _ in 0..4 {
+            sleep(HEADER_TIMEOUT / 2).await;
+            for client in &mut busy {
+                assert!(is_answered(client).await);
+            }
+        }
+
+        for client in long_idle.iter_mut().chain(&mut newly_idle) {
+            assert!(is_answered(client).await);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -30,27 +30,39 @@ pub(super) const IDLE_CONNECTION_BYTES: usize = 32 << 10;
 pub(super) struct Slots {
     free: Arc<Semaphore>,
     max: usize,
-    /// The lingering connections, starting with the longest idle. Dropping a sender closes its connection.
-    lingering: Mutex<VecDeque<oneshot::Sender<()>>>,
     lingering_max: usize,
+    state: Mutex<State>,
+}
+
+/// These share a lock, so that a connection that has to close either does not start to linger, or is dropped.
+#[derive(Debug, Default)]
+struct State {
+    /// The lingering connections, starting with the longest idle. Dropping a sender closes its connection.
+    lingering: VecDeque<oneshot::Sender<()>>,
+    /// A client has connected, and has no slot yet.
+    is_client_waiting: bool,
 }
 
 impl Slots {
     /// Lingering connections get a quarter of the `max` slots, and at most `lingering_bytes` of memory.
     pub(super) fn new(max: usize, lingering_bytes: usize) -> Self {
         let lingering_max = (max / 4).min(lingering_bytes / IDLE_CONNECTION_BYTES);
-        Self { free: Arc::new(Semaphore::new(max)), max, lingering: Mutex::default(), lingering_max }
+        Self { free: Arc::new(Semaphore::new(max)), max, lingering_max, state: Mutex::default() }
     }
 
-    /// Waits for the slot of a new connection.
+    /// Waits for the slot of a client that has connected. Only one call may wait at a time.
     pub(super) async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
         if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
             return Some(slot);
         }
 
         // Closing only one might free no slot, because its next request can arrive at the same moment.
-        self.lingering().clear();
-        Arc::clone(&self.free).acquire_owned().await.ok()
+        self.state().is_client_waiting = true;
+        self.state().lingering.clear();
+
+        let slot = Arc::clone(&self.free).acquire_owned().await;
+        self.state().is_client_waiting = false;
+        slot.ok()
     }
 
     /// Waits until the last connection has closed.
@@ -62,15 +74,13 @@ impl Slots {
     /// connection has to close.
     fn linger(&self) -> oneshot::Receiver<()> {
         let (keeps_open, must_close) = oneshot::channel();
-        let mut lingering = self.lingering();
-
-        // A client may be waiting in `acquire`. With this check under the lock, a connection is either refused here or
-        // closed there.
-        if self.free.available_permits() == 0 {
+        let mut state = self.state();
+        if state.is_client_waiting {
             return must_close;
         }
 
         // The longest idle gives way, so that abandoned connections cannot displace those of periodic clients.
+        let lingering = &mut state.lingering;
         lingering.retain(|other| !other.is_closed());
         lingering.push_back(keeps_open);
         if lingering.len() > self.lingering_max {
@@ -79,8 +89,8 @@ impl Slots {
         must_close
     }
 
-    fn lingering(&self) -> MutexGuard<'_, VecDeque<oneshot::Sender<()>>> {
-        self.lingering.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
