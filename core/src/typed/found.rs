@@ -86,6 +86,13 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         self.resolved.newest.id.stamp_us
     }
 
+    #[doc(hidden)]
+    /// Like [`Found::stamp_us`], but the earliest timestamp if the value unites several that were created concurrently.
+    #[must_use]
+    pub fn earliest_stamp_us(&self) -> u64 {
+        self.resolved.merged().last().unwrap_or(&self.resolved.newest).id.stamp_us
+    }
+
     /// When the key expires, in milliseconds since 1970. It is never in the past. At feature level 0, which has no
     /// deadlines, the whole TTL is assumed to remain.
     #[must_use]
