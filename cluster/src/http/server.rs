@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::Response;
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderValue, Response};
 use axum::response::IntoResponse as _;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use hyper::server::conn::http1;
@@ -30,6 +31,7 @@ use super::{App, Request, router, serve_request};
 use crate::access::open_files;
 use crate::access::tls::{self, TLS_HANDSHAKE};
 use crate::counts::Count;
+use crate::status::Status;
 use crate::transport::Stream;
 
 /// How long a write to the client may block.
@@ -68,10 +70,23 @@ async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, 
     };
     tokio::select! {
         () = accept_all(&slots, |context| listener.poll_accept(context), serve_connection) => {}
+        () = follow_readiness(&slots, app.handle.status().clone()) => {}
         _ = stops.wait_for(|stops| *stops) => {}
     }
 
     slots.all_free().await;
+}
+
+/// Never returns, because the port also answers for a node that has stopped.
+async fn follow_readiness(slots: &Slots, mut status: Status) {
+    loop {
+        slots.set_ready(status.readiness().is_ok());
+        let has_stopped = status.changed().await.is_err();
+        if has_stopped {
+            slots.set_ready(false);
+            return pending().await;
+        }
+    }
 }
 
 /// Serves each connection in a task of its own, once it has a slot.
@@ -147,7 +162,12 @@ async fn serve_requests<F: Future<Output = Response<Body>>>(
 ) -> hyper::Result<()> {
     let answers = service_fn(|request| {
         timer.note_request();
-        answer(request).map(Ok::<_, Infallible>)
+        answer(request).map(|mut response| {
+            if timer.must_close() {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
+        })
     });
     let connection = http1::Builder::new()
         .timer(timer.clone())
@@ -177,7 +197,7 @@ mod tests {
     use tokio::sync::mpsc;
     use tokio::time::Instant;
 
-    use super::super::slots::{IDLE_CONNECTION_BYTES, IDLE_TIMEOUT};
+    use super::super::slots::{IDLE_CONNECTION_BYTES, IDLE_TIMEOUT, UNREADY_AGE_MAX};
     use super::*;
 
     const REQUEST: &[u8] = b"GET /live HTTP/1.1\r\nhost: localhost\r\n\r\n";
@@ -320,6 +340,54 @@ mod tests {
                 still_open += usize::from(is_answered(client).await);
             }
             assert_eq!(still_open, idle_max);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connections_close_when_the_node_stops_being_ready() {
+        let port = Port::new(usize::MAX);
+        let mut long_idle = port.open_pool(1).await.remove(0);
+        sleep(2 * HEADER_TIMEOUT).await;
+        let mut newly_idle = port.open_pool(1).await.remove(0);
+        sleep(SECOND).await;
+
+        port.slots.set_ready(false);
+
+        assert_eq!(time_until_closed(&mut long_idle).await, Duration::ZERO);
+        assert_eq!(time_until_closed(&mut newly_idle).await + SECOND, HEADER_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_is_not_ready_ends_a_connection_with_a_response_unless_it_is_new() {
+        let port = Port::new(usize::MAX);
+        port.slots.set_ready(false);
+        sleep(SECOND).await;
+
+        // The longer pause shows that the request of a periodic client does not cross a close.
+        for pause in [UNREADY_AGE_MAX, 2 * HEADER_TIMEOUT] {
+            let mut client = port.open_pool(1).await.remove(0);
+            assert!(is_answered(&mut client).await, "a new connection should serve several requests");
+            sleep(pause).await;
+
+            client.write_all(REQUEST).await.unwrap();
+
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
+            assert!(response.starts_with("HTTP/1.1 200") && response.contains("connection: close"), "{response}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_stay_once_the_node_is_ready_again() {
+        let port = Port::new(usize::MAX);
+        let mut client = port.open_pool(1).await.remove(0);
+
+        port.slots.set_ready(false);
+        port.slots.set_ready(true);
+
+        for _ in 0..2 {
+            sleep(2 * HEADER_TIMEOUT).await;
+            assert!(is_answered(&mut client).await);
         }
     }
 

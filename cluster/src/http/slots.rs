@@ -6,6 +6,9 @@
 //!
 //! Every connection has [`HEADER_TIMEOUT`] for its next request. One that has served a request then *lingers* until
 //! [`IDLE_TIMEOUT`], unless others need its slot or its memory.
+//!
+//! A load balancer may move only new connections, so a node that is not ready makes its clients connect again. It closes
+//! those that were idle when it stopped being ready. It asks the others to close in a response, which loses no request.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -22,6 +25,9 @@ use tokio::time::{sleep_until, timeout};
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// This outlasts the 60 s for which many proxies keep an idle connection.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+/// While the node is not ready, a response ends a connection of this age. Ending younger ones too would make a client
+/// that has chosen this node connect for each request.
+pub(super) const UNREADY_AGE_MAX: Duration = Duration::from_secs(1);
 /// About the memory that an idle connection occupies.
 pub(super) const IDLE_CONNECTION_BYTES: usize = 32 << 10;
 
@@ -41,6 +47,8 @@ struct State {
     lingering: VecDeque<oneshot::Sender<()>>,
     /// A client has connected, and has no slot yet.
     is_client_waiting: bool,
+    /// `None` while the node is ready.
+    unready_since: Option<tokio::time::Instant>,
 }
 
 impl Slots {
@@ -65,6 +73,17 @@ impl Slots {
         slot.ok()
     }
 
+    /// Records whether the node is ready, and closes the lingering connections if that has just ended.
+    pub(super) fn set_ready(&self, is_ready: bool) {
+        let mut state = self.state();
+        if is_ready {
+            state.unready_since = None;
+        } else if state.unready_since.is_none() {
+            state.unready_since = Some(tokio::time::Instant::now());
+            state.lingering.clear();
+        }
+    }
+
     /// Waits until the last connection has closed.
     pub(super) async fn all_free(&self) {
         let _ = self.free.acquire_many(self.max as u32).await;
@@ -75,7 +94,10 @@ impl Slots {
     fn linger(&self) -> oneshot::Receiver<()> {
         let (keeps_open, must_close) = oneshot::channel();
         let mut state = self.state();
-        if state.is_client_waiting {
+
+        // The connection has been idle for `HEADER_TIMEOUT`.
+        let was_idle_when_readiness_ended = state.unready_since.is_some_and(|since| since.elapsed() <= HEADER_TIMEOUT);
+        if state.is_client_waiting || was_idle_when_readiness_ended {
             return must_close;
         }
 
@@ -99,12 +121,13 @@ impl Slots {
 #[derive(Clone, Debug)]
 pub(super) struct HeaderTimer {
     slots: Arc<Slots>,
+    opened: tokio::time::Instant,
     has_served: Arc<AtomicBool>,
 }
 
 impl HeaderTimer {
     pub(super) fn new(slots: &Arc<Slots>) -> Self {
-        Self { slots: Arc::clone(slots), has_served: Arc::default() }
+        Self { slots: Arc::clone(slots), opened: tokio::time::Instant::now(), has_served: Arc::default() }
     }
 
     pub(super) fn note_request(&self) {
@@ -113,6 +136,12 @@ impl HeaderTimer {
 
     pub(super) fn has_served(&self) -> bool {
         self.has_served.load(Relaxed)
+    }
+
+    /// Whether a response that is sent now has to be the last one of the connection.
+    pub(super) fn must_close(&self) -> bool {
+        let is_unready = self.slots.state().unready_since.is_some();
+        is_unready && self.opened.elapsed() >= UNREADY_AGE_MAX
     }
 }
 

@@ -1,7 +1,7 @@
 //! What operators rely on: a trial without options, listeners, probes, process limits and the log.
 
 use std::fs::{self, File};
-use std::io::BufReader;
+use std::io::{BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command};
@@ -153,6 +153,23 @@ fn ping_fails_while_a_node_drains_and_reads_fail_once_it_has_left() {
     one.signal(Signal::TERM);
     until("the node drains", || one.status("GET", "/ready", "") == 503);
     draining.expect(&[("PING", "-READONLY ..."), ("GET session", "ada"), ("SET a 1", "+OK")]);
+}
+
+#[test]
+fn a_node_that_has_left_closes_the_idle_connection_of_an_http_client() {
+    let one = Node::start("n1", &[]);
+    let two = Node::start("n2", &[&one.join("n1")]);
+    until("the node is ready", || two.is_ready());
+    let mut pooled = two.connect();
+    pooled.write_all(b"GET /live HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    pooled.peek(&mut [0]).unwrap();
+
+    ctl(&two, &["leave", "--wait=60"]);
+
+    // A ready node would keep the connection for longer than the read waits.
+    let mut response = String::new();
+    pooled.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
 #[test]
