@@ -7,6 +7,8 @@
 //! Some name servers, such as Consul's, answer with a random few of the addresses. While the answers keep changing, an
 //! address is therefore kept although the latest answer omits it. Otherwise a node would seldom find itself for long
 //! enough to start a cluster, and would decide without knowing most of the others.
+//!
+//! A failed lookup says nothing about a host's addresses, so they all stay, and their timeouts pause until it answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -66,8 +68,12 @@ struct Host {
     attempt: Attempt,
     /// The result of the last successful lookup.
     addresses: BTreeSet<SocketAddr>,
-    /// When that result last changed, unless it has [settled](SETTLE_TIME) or a lookup has failed since.
+    /// When that result last changed, unless it has [settled](SETTLE_TIME).
     changed_at: Option<Instant>,
+    /// The addresses that partial answers may have omitted by chance, and since when.
+    omitted: BTreeMap<SocketAddr, Instant>,
+    /// Since when all lookups have failed.
+    failing_since: Option<Instant>,
     /// The outcome of the last lookup.
     outcome: Option<Result<(), Disconnect>>,
     /// The host is an IP address, whose answer is never partial.
@@ -80,24 +86,42 @@ impl Host {
     }
 
     fn on_resolved(&mut self, result: Result<Vec<SocketAddr>, Disconnect>) {
+        let started = if let Attempt::Started(at) = self.attempt { at } else { Instant::now() };
         self.attempt = Attempt::Ended(Instant::now());
-        let addresses = match result {
-            Ok(addresses) => BTreeSet::from_iter(addresses),
-            Err(why) => {
-                // During a DNS outage, the previous addresses are the best guess.
-                self.outcome = Some(Err(why));
-                self.changed_at = None;
-                return;
-            }
-        };
 
+        match result {
+            Ok(addresses) => {
+                self.outcome = Some(Ok(()));
+                self.end_outage();
+                self.replace_addresses(BTreeSet::from_iter(addresses));
+            }
+            Err(why) => {
+                self.outcome = Some(Err(why));
+                self.failing_since.get_or_insert(started);
+            }
+        }
+    }
+
+    /// Postpones the timeouts by the time for which lookups have failed.
+    fn end_outage(&mut self) {
+        let Some(outage) = self.failing_since.take().map(|since| since.elapsed()) else { return };
+        for since in self.omitted.values_mut().chain(&mut self.changed_at) {
+            *since += outage;
+        }
+    }
+
+    fn replace_addresses(&mut self, addresses: BTreeSet<SocketAddr>) {
         if addresses == self.addresses {
             self.changed_at = self.changed_at.filter(|at| at.elapsed() < SETTLE_TIME);
         } else {
             self.changed_at = Some(Instant::now());
         }
+
+        let is_changing = self.is_changing();
+        self.omitted.retain(|at, since| is_changing && !addresses.contains(at) && since.elapsed() < LISTING_TIMEOUT);
+        let space = ADDRESSES_MAX.saturating_sub(self.omitted.len());
+        self.omitted.extend(self.addresses.difference(&addresses).take(space).map(|at| (*at, Instant::now())));
         self.addresses = addresses;
-        self.outcome = Some(Ok(()));
     }
 
     fn is_changing(&self) -> bool {
@@ -124,14 +148,8 @@ enum Answer {
 struct Address {
     attempt: Attempt,
     answer: Answer,
-    /// Since when the latest answers of all hosts omit the address.
-    omitted_since: Option<Instant>,
-}
-
-impl Address {
-    fn is_listed(&self) -> bool {
-        self.omitted_since.is_none()
-    }
+    /// The latest answer of a host has the address.
+    is_listed: bool,
 }
 
 /// The result of a task.
@@ -225,7 +243,7 @@ impl Discovery {
         }
         for address in self.addresses.values() {
             let answer = &address.answer;
-            survey.is_listed |= *answer == Answer::Own && address.is_listed();
+            survey.is_listed |= *answer == Answer::Own && address.is_listed;
             survey.is_pending |= *answer == Answer::Pending;
             survey.is_refused |= matches!(answer, Answer::Failed(ProbeError::Refused(_)));
             survey.unanswered += usize::from(matches!(answer, Answer::Pending | Answer::Failed(_)));
@@ -256,32 +274,24 @@ impl Discovery {
         let Some(host) = self.hosts.get_mut(name) else { return };
         host.on_resolved(result);
 
-        // An address that is still listed keeps its state.
+        let listed = self.hosts.values().flat_map(|host| &host.addresses).map(|at| (at, true));
+        let omitted = self.hosts.values().flat_map(|host| host.omitted.keys()).map(|at| (at, false));
+
+        // An address that stays keeps its state.
         let mut previous = std::mem::take(&mut self.addresses);
-        for at in self.hosts.values().flat_map(|host| &host.addresses).take(ADDRESSES_MAX) {
+        for (at, is_listed) in listed.chain(omitted) {
+            if self.addresses.len() == ADDRESSES_MAX {
+                break;
+            }
             // Several hosts can have the same address.
             if self.addresses.contains_key(at) {
                 continue;
             }
             let answer = if self.own.contains(at) { Answer::Own } else { Answer::Pending };
             let address = previous.remove(at).unwrap_or(Address { answer, ..Address::default() });
-            self.addresses.insert(*at, Address { omitted_since: None, ..address });
-        }
-
-        if self.hosts.values().any(Host::is_changing) {
-            self.keep_omitted(previous);
+            self.addresses.insert(*at, Address { is_listed, ..address });
         }
         self.summarize();
-    }
-
-    /// Keeps addresses that partial answers may have omitted by chance.
-    fn keep_omitted(&mut self, omitted: BTreeMap<SocketAddr, Address>) {
-        for (at, mut address) in omitted {
-            let since = *address.omitted_since.get_or_insert_with(Instant::now);
-            if since.elapsed() < LISTING_TIMEOUT && self.addresses.len() < ADDRESSES_MAX {
-                self.addresses.insert(at, address);
-            }
-        }
     }
 
     /// Returns whether the answer differs from the previous one.
@@ -304,7 +314,7 @@ impl Discovery {
         }
 
         // A sole seed that has moved stays the sole one, although its previous address is kept for a while.
-        let listed: Vec<_> = self.addresses.values().filter(|address| address.is_listed()).take(2).collect();
+        let listed: Vec<_> = self.addresses.values().filter(|address| address.is_listed).take(2).collect();
         match listed[..] {
             [Address { answer: Answer::Node { name, .. }, .. }] => self.sole_node = Some(Arc::clone(name)),
             [_, _] => self.sole_node = None,
@@ -331,7 +341,7 @@ impl<T: Transport> PeerManager<T> {
     fn start_lookups(&mut self, interval: Duration) {
         let is_joining = self.wiring.status.joining().is_some();
         let is_due = |host: &Host| {
-            let is_sampling = is_joining && host.is_changing();
+            let is_sampling = is_joining && host.is_changing() && host.failing_since.is_none();
             host.attempt.is_due(if is_sampling { SAMPLE_INTERVAL } else { interval })
         };
 

@@ -602,6 +602,51 @@ async fn first_answers_that_look_like_a_cycle_start_no_cluster_beside_a_member()
 }
 
 #[tokio::test(start_paused = true)]
+async fn nodes_that_have_found_each_other_start_one_cluster_during_a_dns_outage() {
+    let log = Log::capture();
+    let site = Site::new("outage");
+    site.publish("one", &[1]);
+    site.publish("two", &[1, 2]);
+    let a = site.start("a", 1, "one");
+    sleep(SECOND / 2).await;
+    let b = site.start("b", 2, "two");
+
+    // Only `b` finds the other node, and its last answer before the outage omits that node.
+    for ports in [&[1][..], &[2], &[]] {
+        sleep(SECOND).await;
+        site.publish("two", ports);
+    }
+
+    one_cluster(&[&a, &b], &[]).await;
+    assert_eq!(log.count(STARTS_CLUSTER), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_outlasts_a_dns_outage_and_ends_when_the_answers_settle_without_it() {
+    // The long outage exceeds the 30 s of an omitted address. The answers of the host `healthy` continue.
+    for (seeds, outage) in [("peers", SECOND / 2), ("peers", 2 * MINUTE), ("peers healthy", 2 * MINUTE)] {
+        println!("seeds {seeds}, outage of {outage:?}");
+        let site = Site::new("refusal");
+        let other_secret = Identity::derived("another secret that only a test uses", "stranger").unwrap();
+        let _stranger = site.launch(site.config("stranger", ""), 9, other_secret);
+        site.publish("healthy", &[1]);
+        site.publish("peers", &[1, 9]);
+        let node = site.start("a", 1, seeds);
+        sleep(10 * SECOND).await;
+
+        // One answer omits the stranger, and then the lookups fail.
+        site.publish("peers", &[1]);
+        sleep(SECOND * 3 / 2).await;
+        site.publish("peers", &[]);
+        sleep(outage).await;
+        assert!(not_ready(&node).contains("different secrets"), "{}", not_ready(&node));
+
+        site.publish("peers", &[1]);
+        assert_eq!(when_ready(&node).await, (1, vec![]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_withdrawn_node_starts_no_cluster_and_hardly_delays_the_others() {
     let site = Site::new("withdrawn");
     site.publish("peers", &[1, 2]);
