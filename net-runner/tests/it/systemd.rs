@@ -9,14 +9,15 @@ use crate::support::{Folder, Node, SECRET};
 const UNIT: &str = include_str!("../../rumormill-net.service");
 const UNIT_NAME: &str = "rumormill-net.service";
 
-/// The directives that were checked with `systemd-analyze verify` of version 247. An older systemd only warns of an
-/// unknown one, so check a new directive there before you add it.
+/// The directives that version 247 knows. An older systemd only warns of an unknown one, so check a new directive in the
+/// source or with `systemd-analyze verify` of that version before you add it.
 const KNOWN_TO_247: &str = "After AssertPathExists CapabilityBoundingSet Description DynamicUser Environment ExecStart \
     LimitNOFILE LoadCredential LockPersonality MemoryDenyWriteExecute NoNewPrivileges PrivateDevices PrivateTmp \
     ProcSubset ProtectClock ProtectControlGroups ProtectHome ProtectHostname ProtectKernelLogs ProtectKernelModules \
     ProtectKernelTunables ProtectProc ProtectSystem Restart RestartPreventExitStatus RestartSec \
     RestrictAddressFamilies RestrictNamespaces RestrictRealtime RestrictSUIDSGID StartLimitIntervalSec StateDirectory \
-    StateDirectoryMode SystemCallArchitectures SystemCallFilter TimeoutStopSec Type UMask WantedBy Wants WatchdogSec";
+    StateDirectoryMode SystemCallArchitectures SystemCallFilter TimeoutStartSec TimeoutStopSec Type UMask WantedBy \
+    Wants WatchdogSec";
 
 /// The directives of the unit and of the drop-ins, each with its value.
 fn directives() -> Vec<(String, String)> {
@@ -48,6 +49,17 @@ fn systemd_247_knows_every_directive_and_specifier() {
         assert!(KNOWN_TO_247.split(' ').any(|known| known == name), "{name}");
         assert!(!expand(&value, "/run").contains('%'), "{name}={value}");
     }
+}
+
+#[test]
+fn the_unit_allows_as_long_for_a_start_as_the_stateful_set() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/statefulset/statefulset.yaml");
+    let manifest = fs::read_to_string(path).unwrap();
+    let (_, probe) = manifest.split_once("startupProbe:").unwrap();
+    let field = |name| probe.lines().find_map(|line| line.trim().strip_prefix(name)).unwrap().parse::<u32>().unwrap();
+    let probe_limit_s = field("periodSeconds: ") * field("failureThreshold: ");
+
+    assert!(directives().contains(&("TimeoutStartSec".into(), probe_limit_s.to_string())));
 }
 
 #[test]
