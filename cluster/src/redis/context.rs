@@ -10,7 +10,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 
 use super::clients::{Activity, Clients, Profile};
-use super::error::{Cause, Error, Result, quoted};
+use super::error::{Cause, Error, Rerun, Result, quoted};
 use super::glob;
 use super::limits::{ATOMIC_REMOVALS_MAX, TRANSACTION_TIMEOUT};
 use super::parser::Args;
@@ -231,17 +231,23 @@ impl TimeLimit {
     }
 }
 
-/// Limits the members and keys that one transaction removes. The time limit cannot, because it misses the commit.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Removals {
-    /// The transaction is a single command that can run in steps instead. Any other stays atomic at every size.
-    pub(super) may_split: bool,
+/// Whether a command runs as one transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// At every size. So do the removals inside a transaction or script.
+    #[default]
+    Atomic,
+    /// A removal on its own, which has not turned out too large so far.
+    AtomicIfSmall,
+    /// A removal that has.
+    InSteps,
 }
 
-impl Removals {
-    /// Fails if a removal of this many members or keys has to run in steps.
-    pub(super) fn allow(self, count: usize) -> Result {
-        if self.may_split && count > ATOMIC_REMOVALS_MAX { Err(Error::NEEDS_STEPS) } else { Ok(()) }
+impl Mode {
+    /// Fails if a removal of this many members or keys has to run in steps. The time limit of a transaction cannot
+    /// decide that, because it misses the commit.
+    pub(super) fn allow_removal(self, count: usize) -> Result {
+        if self == Self::AtomicIfSmall && count > ATOMIC_REMOVALS_MAX { Err(Rerun::InSteps.into()) } else { Ok(()) }
     }
 }
 
@@ -255,7 +261,7 @@ pub(super) struct Context<'c, 't> {
     pub(super) shared: &'c Shared,
     pub(super) restrictions: &'c Restrictions,
     pub(super) time_limit: TimeLimit,
-    pub(super) removals: Removals,
+    pub(super) mode: Mode,
     /// The memory for intermediate results, which are freed before the commit.
     pub(super) scratch_bytes: usize,
     /// An earlier attempt had no memory for the index of a collection.

@@ -62,8 +62,8 @@ fn run_large(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args
 
     // These two can make a removal run in steps, which rely on the names having been checked.
     match command.action {
-        Action::Remove(Removal::Keys, _) => cx.removals.allow(args.skip(1).len())?,
-        Action::Remove(Removal::Members(_), _) => cx.removals.allow(args.skip(2).len())?,
+        Action::Remove(Removal::Keys, _) => cx.mode.allow_removal(args.skip(1).len())?,
+        Action::Remove(Removal::Members(_), _) => cx.mode.allow_removal(args.skip(2).len())?,
         _ => {}
     }
     cx.allow_scratch(args.len() * ARGUMENT_BYTES)?;

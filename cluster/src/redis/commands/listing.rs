@@ -12,7 +12,7 @@ use crate::access::Role;
 use crate::keyspace::scan::{ScanIndex, position_of};
 use crate::keyspace::type_name;
 use crate::redis::context::{Client, Context, DATABASES, Keyword, UnindexedKeys, integer};
-use crate::redis::error::{Cause, Error, Result};
+use crate::redis::error::{Cause, Error, Rerun, Result};
 use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
 use crate::redis::reply::Replies;
@@ -207,10 +207,10 @@ pub(in crate::redis) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
     let database = cx.client.database;
     let cursor = parse_cursor(args.get(1))?;
 
-    let Some(index) = cx.scan_index.as_deref_mut() else { return Err(Error::NO_SCAN_INDEX) };
+    let Some(index) = cx.scan_index.as_deref_mut() else { return Err(Rerun::WithScanIndex.into()) };
     let is_complete = index.build(view);
     if !is_complete {
-        return Err(Error::NO_SCAN_INDEX);
+        return Err(Rerun::WithScanIndex.into());
     }
 
     // A scan need not return keys that are created after its start.
