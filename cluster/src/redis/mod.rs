@@ -13,7 +13,7 @@
 //! In primary mode, `forward.rs` first takes the client to the primary. If a write needs a majority there, the session
 //! asks `quorum` for a permit before it runs, and `outbox.rs` holds the batch's replies until `quorum` confirms them.
 //!
-//! `limits.rs` has the limits, and `budget.rs` retries a command that is short of memory. `slices.rs` runs a long
+//! `limits.rs` has the limits, and `budget.rs` retries a command that is short of memory. `steps.rs` runs a long
 //! command in steps.
 
 mod batch;
@@ -39,9 +39,9 @@ mod scripts;
 mod sentinel;
 mod server;
 mod session;
-mod slices;
 mod spec;
 mod stats;
+mod steps;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;

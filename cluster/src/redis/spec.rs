@@ -55,7 +55,7 @@ pub(super) enum Names {
 
 /// A command that takes several steps unless it is in a transaction or script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sliced {
+pub(super) enum Stepwise {
     Keys,
     Scan,
     Flush,
@@ -68,7 +68,7 @@ pub(super) enum Sliced {
 pub(super) enum Action {
     Run(Handler),
     /// The handler is for transactions and scripts.
-    Sliced(Sliced, Handler),
+    Stepwise(Stepwise, Handler),
     /// Like `Run`, but takes several steps if it is too large for one, unless it is in a transaction or script.
     Remove(Removal, Handler),
     /// Changes the subscriptions. It has a reply for each name, so it cannot be in a transaction or script.

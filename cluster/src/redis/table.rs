@@ -20,7 +20,7 @@ use super::pubsub::Scope;
 use super::refusals::unknown_command;
 use super::spec::Class::{Connection, Grow, Open, Probe, Read, Script, Write};
 use super::spec::Names::{All, First, KeyAndMembers, KeyAndPairs, NoKeys, Pairs, Two};
-use super::spec::{Action, Class, Command, Group, Handler, Names, Sliced};
+use super::spec::{Action, Class, Command, Group, Handler, Names, Stepwise};
 use crate::access::Role;
 
 /// The command table. `COMMAND` and the list in `docs/reference/redis.md` are derived from it. After a change, update that list:
@@ -80,10 +80,10 @@ const KEYS: &[Command] = &[
     run("copy", Grow, -3, Two, keys::copy),
     run("move", Write, 3, First, keys::move_key).local(),
     run("dbsize", Read, 1, NoKeys, keys::dbsize),
-    special("keys", Read, 2, Action::Sliced(Sliced::Keys, listing::keys)),
-    special("scan", Read, -2, Action::Sliced(Sliced::Scan, listing::scan)),
-    special("flushdb", Write, -1, Action::Sliced(Sliced::Flush, listing::flush)),
-    special("flushall", Write, -1, Action::Sliced(Sliced::Flush, listing::flush)),
+    special("keys", Read, 2, Action::Stepwise(Stepwise::Keys, listing::keys)),
+    special("scan", Read, -2, Action::Stepwise(Stepwise::Scan, listing::scan)),
+    special("flushdb", Write, -1, Action::Stepwise(Stepwise::Flush, listing::flush)),
+    special("flushall", Write, -1, Action::Stepwise(Stepwise::Flush, listing::flush)),
 ];
 
 const EXPIRY: &[Command] = &[

@@ -83,7 +83,7 @@ pub(super) fn run_atomically(cx: &mut Context<'_, '_>, command: &Command, args: 
 
     let timer = cx.shared.stats.start(command.id, args);
     let result = match command.action {
-        Action::Run(handler) | Action::Sliced(_, handler) | Action::Remove(_, handler) => {
+        Action::Run(handler) | Action::Stepwise(_, handler) | Action::Remove(_, handler) => {
             run_handler(cx, command, handler, args)
         }
         Action::Wait => client::wait(cx, args),

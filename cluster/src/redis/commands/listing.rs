@@ -1,6 +1,6 @@
 //! Commands that visit a whole database: `KEYS`, `SCAN`, `FLUSHDB` and `FLUSHALL`.
 //!
-//! These handlers do so in one step, which transactions and scripts need. Otherwise `redis/slices.rs` runs the commands.
+//! These handlers do so in one step, which transactions and scripts need. Otherwise `redis/steps.rs` runs the commands.
 
 use std::ops::Range;
 

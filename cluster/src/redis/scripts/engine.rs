@@ -258,7 +258,8 @@ fn run_command(cx: &mut Context<'_, '_>, args: Args<'_>, access: Access) -> Resu
         }
     };
 
-    let has_handler = matches!(command.action, Action::Run(_) | Action::Sliced(..) | Action::Remove(..) | Action::Wait);
+    let has_handler =
+        matches!(command.action, Action::Run(_) | Action::Stepwise(..) | Action::Remove(..) | Action::Wait);
     if !has_handler || command.class == Class::Open || command.is_scripting() {
         return Err(Error::fixed("ERR This Redis command is not allowed from script"));
     }

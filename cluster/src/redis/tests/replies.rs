@@ -124,7 +124,7 @@ async fn refusals_name_a_reason_and_an_alternative() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_database_of_several_slices_is_listed_and_flushed() {
+async fn a_database_is_listed_and_flushed_in_several_steps() {
     let server = Server::with_defaults().await;
     let mut client = server.connect();
     let names: BTreeSet<_> = (0..5_000).map(|number| format!("k{number}")).collect();

@@ -14,7 +14,7 @@ use super::error::{Error, Result};
 use super::glob::Pattern;
 use super::parser::Args;
 use super::reply::Replies;
-use super::spec::Sliced;
+use super::spec::Stepwise;
 use crate::replica::JobContext;
 
 /// The number of slots whose keys one step deletes.
@@ -42,7 +42,7 @@ impl Progress {
     /// Runs the next step. Returns whether it was the last, and has appended the reply.
     pub(super) fn step(
         &mut self,
-        command: Sliced,
+        command: Stepwise,
         args: Args<'_>,
         client: &Client,
         out: &mut Replies,
@@ -60,10 +60,10 @@ impl Progress {
         }
 
         match command {
-            Sliced::Keys => self.keys(args, client, out, node.member.keys(node.now)),
-            Sliced::Scan => scan(args, client, out, node),
-            Sliced::Flush => self.flush(args, client, out, node),
-            Sliced::Remove(removal) => {
+            Stepwise::Keys => self.keys(args, client, out, node.member.keys(node.now)),
+            Stepwise::Scan => scan(args, client, out, node),
+            Stepwise::Flush => self.flush(args, client, out, node),
+            Stepwise::Remove(removal) => {
                 let request = Request { removal, args, database: client.database };
                 self.remove(request, out, node)
             }
