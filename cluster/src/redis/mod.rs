@@ -13,8 +13,8 @@
 //! In primary mode, `forward.rs` first takes the client to the primary. If a write needs a majority there, the session
 //! asks `quorum` for a permit before it runs, and `outbox.rs` holds the batch's replies until `quorum` confirms them.
 //!
-//! `limits.rs` has the limits, and `budget.rs` retries a command that is short of memory. `steps.rs` runs a long
-//! command in steps.
+//! `limits.rs` has the limits, and `large.rs` checks the arguments against them. `budget.rs` retries a command that is
+//! short of memory, and `steps.rs` runs a long one in steps.
 
 mod batch;
 mod budget;
@@ -25,6 +25,7 @@ mod context;
 mod error;
 mod forward;
 mod glob;
+mod large;
 mod limits;
 mod listener;
 mod mailbox;

@@ -1,22 +1,14 @@
 //! Records what commands do: their statistics, and their refusals.
 
-use rumormill_core::typed::{Key, Kind};
-
-use super::commands::removal::Removal;
-use super::context::{Client, Context, DATABASES, Shared};
+use super::context::{Client, Context, Shared};
 use super::error::{Cause, Error, Result, quoted};
-use super::limits::COLLECTION_KEY_BYTES_MAX;
+use super::large::{is_large, run_large};
 use super::parser::Args;
 use super::refusals::find_refusal;
-use super::spec::{Action, Class, Command, Handler};
+use super::spec::{Class, Command, Handler};
 use super::stats::{SLOW_COMMAND, Timer};
 use super::table::lookup;
 use crate::counts::{Count, OTHER_COMMAND};
-use crate::memory::name_bytes_max;
-
-/// What a handler may allocate for each argument without a check of its own.
-const ARGUMENT_BYTES: usize = 32;
-const UNCHECKED_ARGUMENTS: usize = 4_096;
 
 /// Runs a handler, and counts its refusal, or its hits and misses.
 #[inline]
@@ -24,8 +16,7 @@ pub(super) fn run_handler(cx: &mut Context<'_, '_>, command: &Command, handler: 
     let start = cx.out.len();
     command.touch(cx, args);
 
-    let is_large = args.size() > COLLECTION_KEY_BYTES_MAX || args.len() > UNCHECKED_ARGUMENTS;
-    let result = if is_large { run_large(cx, command, handler, args) } else { handler(cx, args) };
+    let result = if is_large(args) { run_large(cx, command, handler, args) } else { handler(cx, args) };
     if let Err(error) = result {
         record_refusal(cx.shared, cx.client, args, &error);
         return Err(error);
@@ -43,46 +34,6 @@ pub(super) fn run_handler(cx: &mut Context<'_, '_>, command: &Command, handler: 
             let is_hit = cx.tx.get(&cx.key(name)).is_some();
             counts.one_in_replica_task(if is_hit { Count::RedisHit } else { Count::RedisMiss });
         }
-    }
-    Ok(())
-}
-
-/// Runs a handler whose arguments may exceed a limit.
-#[inline(never)]
-fn run_large(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args: Args<'_>) -> Result {
-    let name_bytes_max = name_bytes_max(cx.shared.handle.status().value_bytes_max());
-    for (argument, index) in args.skip(1).zip(1..) {
-        if argument.len() > name_bytes_max && command.is_name(index) {
-            return Err(Error::name_too_long(name_bytes_max));
-        }
-        if command.class == Class::Grow {
-            cx.allow_value(argument.len())?;
-        }
-    }
-
-    // These two can make a removal run in steps, which rely on the names having been checked.
-    match command.action {
-        Action::Remove(Removal::Keys, _) => cx.mode.allow_removal(args.skip(1).len())?,
-        Action::Remove(Removal::Members(_), _) => cx.mode.allow_removal(args.skip(2).len())?,
-        _ => {}
-    }
-    cx.allow_scratch(args.len() * ARGUMENT_BYTES)?;
-
-    if command.class < Class::Write {
-        return handler(cx, args);
-    }
-
-    // A write must not create a collection with an oversized key. An imported one with such a key stays usable.
-    let databases = if command.name == "copy" { 0..DATABASES } else { cx.client.database..cx.client.database + 1 };
-    let oversized_collections = |cx: &Context<'_, '_>| {
-        let names = command.keys(args).filter(|name| name.len() > COLLECTION_KEY_BYTES_MAX);
-        let keys = names.flat_map(|name| databases.clone().map(move |database| Key::new(database, name)));
-        keys.filter(|key| cx.tx.get(key).is_some_and(|found| found.kind() != Kind::String)).count()
-    };
-    let oversized_before = oversized_collections(cx);
-    handler(cx, args)?;
-    if oversized_collections(cx) > oversized_before {
-        return Err(Error::COLLECTION_KEY_TOO_LONG);
     }
     Ok(())
 }

@@ -1,9 +1,8 @@
 //! A row of the command table, and the checks that precede every command. This module does not know the table.
 
-use rumormill_core::typed::parse_integer;
+use rumormill_core::typed::{Kind, parse_integer};
 
 use super::commands::channels;
-use super::commands::removal::Removal;
 use super::context::{Client, Context, Restrictions};
 use super::error::{Cause, Error, Result};
 use super::parser::Args;
@@ -51,6 +50,25 @@ pub(super) enum Names {
         at: usize,
         has_destination: bool,
     },
+}
+
+/// What the ends of a range are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum By {
+    Rank,
+    Score,
+    Name,
+}
+
+/// What a command removes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Removal {
+    /// The keys that it lists.
+    Keys,
+    /// The fields or members that it lists after a key.
+    Members(Kind),
+    /// A range of a sorted set.
+    Range(By),
 }
 
 /// A command that takes several steps unless it is in a transaction or script.

@@ -10,9 +10,7 @@ use super::commands::collections::{self, Contents};
 use super::commands::describe::{self, Table};
 use super::commands::expiry::{self, Unit};
 use super::commands::ranges::Order::{Ascending, Descending};
-use super::commands::ranges::{self, By};
-use super::commands::removal::Removal;
-use super::commands::{channels, client, info, keys, listing, monitoring, random, sorted, strings};
+use super::commands::{channels, client, info, keys, listing, monitoring, random, ranges, sorted, strings};
 use super::context::Context;
 use super::error::{Cause, Error, Result};
 use super::parser::Args;
@@ -20,7 +18,7 @@ use super::pubsub::Scope;
 use super::refusals::unknown_command;
 use super::spec::Class::{Connection, Grow, Open, Probe, Read, Script, Write};
 use super::spec::Names::{All, First, KeyAndMembers, KeyAndPairs, NoKeys, Pairs, Two};
-use super::spec::{Action, Class, Command, Group, Handler, Names, Stepwise};
+use super::spec::{Action, By, Class, Command, Group, Handler, Names, Removal, Stepwise};
 use crate::access::Role;
 
 /// The command table. `COMMAND` and the list in `docs/reference/redis.md` are derived from it. After a change, update that list:
