@@ -349,15 +349,15 @@ async fn a_removal_covers_a_set_that_two_nodes_have_created_concurrently() {
     for uses in CASES {
         let network = Network::default();
         let servers = start_cluster(&network, PrimaryMode::Off).await;
-        let mut scene = Scene::on(&servers[0], uses).await;
+        let mut scene = Scene::on(&servers[2], uses).await;
         scene.job.expect("ZADD level-2 1 a => :1").await;
         sleep(Duration::from_secs(5)).await;
 
-        // The later creation has one member, so an early step removes all of it.
+        // The clock of `n1` is ahead. The later creation has one member, which it loses before the removal ends.
         network.cut_off(key_of("n3"));
         Board::SHORT_NAMES.add(&mut scene.job, 1..MEMBERS).await;
         sleep(Duration::from_secs(1)).await;
-        Board::SHORT_NAMES.add(&mut servers[2].connect(), 0..1).await;
+        Board::SHORT_NAMES.add(&mut servers[0].connect(), 0..1).await;
         network.heal_all();
         sleep(Duration::from_secs(30)).await;
         scene.job.expect(&format!("ZCOUNT z -inf +inf => :{MEMBERS}")).await;
