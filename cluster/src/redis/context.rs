@@ -9,10 +9,11 @@ use rumormill_core::Receipt;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 
+use super::budget::Mode;
 use super::clients::{Activity, Clients, Profile};
-use super::error::{Cause, Error, Rerun, Result, quoted};
+use super::error::{Cause, Error, Result, quoted};
 use super::glob;
-use super::limits::{ATOMIC_REMOVALS_MAX, TRANSACTION_TIMEOUT};
+use super::limits::TRANSACTION_TIMEOUT;
 use super::parser::Args;
 use super::pubsub::{Hub, PubSub};
 use super::reply::Replies;
@@ -228,26 +229,6 @@ impl TimeLimit {
         }
         self.work = 0;
         self.check()
-    }
-}
-
-/// Whether a command runs as one transaction.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Mode {
-    /// At every size. So do the removals inside a transaction or script.
-    #[default]
-    Atomic,
-    /// A removal on its own, which has not turned out too large so far.
-    AtomicIfSmall,
-    /// A removal that has.
-    InSteps,
-}
-
-impl Mode {
-    /// Fails if a removal of this many members or keys has to run in steps. The time limit of a transaction cannot
-    /// decide that, because it misses the commit.
-    pub(super) fn allow_removal(self, count: usize) -> Result {
-        if self == Self::AtomicIfSmall && count > ATOMIC_REMOVALS_MAX { Err(Rerun::InSteps.into()) } else { Ok(()) }
     }
 }
 
