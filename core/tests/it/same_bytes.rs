@@ -10,11 +10,11 @@ mod keyspace;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use rumormill_core::causality::Sum;
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Batch, Config, Instant, Node, NodeIndex, Now, RecoveryError, Rejected, Strategy, Transmit};
-use rumormill_sim::{Cluster, Condition, Disk, Frame, Machine};
+use rumormill_core::{Batch, Config, Node, Now, Strategy, Transmit};
+use rumormill_sim::{Cluster, Condition, Disk, Machine};
 
+use crate::support::wrapped::{Wrapped, Wrapper, poll_compact};
 use crate::support::{self, HOSTILE, Rng};
 
 const SEEDS: u64 = 200;
@@ -70,33 +70,25 @@ impl Recorded {
         hash.add(format!("{} {what:?}", now.at.as_micros()).as_bytes());
         hash.add(bytes);
     }
-
-    /// Writes the node's next message in its format.
-    fn write(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit> {
-        if !self.is_compact || self.node.next_peer().is_none() {
-            return Machine::poll_transmit(&mut self.node, now, line);
-        }
-
-        let mut message = Vec::new();
-        let max_bytes = self.node.config().max_message_bytes - 16;
-        let to = self.node.poll_compact(now, max_bytes, &mut message).expect("a `Vec` is never full")?;
-        let me = self.node.member().expect("the node has peers");
-        Frame::put(me.id(me.me()), &message, line);
-        Some(Transmit::Gossip(to))
-    }
 }
 
-impl Machine for Recorded {
-    fn handle_line(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected> {
-        Machine::handle_line(&mut self.node, now, line)
+impl Wrapper for Recorded {
+    type Inner = Node<Heap>;
+
+    fn inner(&self) -> &Node<Heap> {
+        &self.node
     }
 
-    fn handle_timeout(&mut self, now: Now) {
-        self.node.handle_timeout(now);
+    fn inner_mut(&mut self) -> &mut Node<Heap> {
+        &mut self.node
     }
 
     fn poll_transmit(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit> {
-        let sent = self.write(now, line);
+        let sent = if self.is_compact {
+            poll_compact(&mut self.node, now, line)
+        } else {
+            Machine::poll_transmit(&mut self.node, now, line)
+        };
         self.record(now, &sent, line);
         while let Some(event) = self.node.poll_event().map(|event| format!("{event:?}")) {
             self.hash.borrow_mut().add(event.as_bytes());
@@ -104,48 +96,16 @@ impl Machine for Recorded {
         sent
     }
 
-    fn poll_timeout(&self) -> Option<Instant> {
-        Machine::poll_timeout(&self.node)
-    }
-
     fn poll_persist(&mut self, now: Now, bytes: &mut Vec<u8>) -> Option<Batch> {
         let batch = Machine::poll_persist(&mut self.node, now, bytes);
         self.record(now, &batch, bytes);
         batch
     }
-
-    fn handle_persisted(&mut self, now: Now, number: u64) {
-        self.node.handle_persisted(now, number);
-    }
-
-    fn handle_disk_full(&mut self, now: Now, number: u64) {
-        self.node.handle_disk_full(now, number);
-    }
-
-    fn recover(&mut self, now: Now, batches: &mut dyn Iterator<Item = (u64, &[u8])>) -> Result<(), RecoveryError> {
-        Machine::recover(&mut self.node, now, batches)
-    }
-
-    fn peer(&self, peer: NodeIndex, seats: usize) -> Option<&str> {
-        Machine::peer(&self.node, peer, seats)
-    }
-
-    fn digest(&self) -> Sum {
-        Machine::digest(&self.node)
-    }
-
-    fn is_settled(&self) -> bool {
-        self.node.is_settled()
-    }
-
-    fn max_message_bytes(&self) -> usize {
-        self.node.max_message_bytes()
-    }
 }
 
 /// One small cluster.
 struct Run {
-    cluster: Cluster<Recorded>,
+    cluster: Cluster<Wrapped<Recorded>>,
     hash: Rc<RefCell<Hash>>,
     rng: Rng,
     seed: u64,
@@ -195,7 +155,7 @@ impl Run {
             let body = format!(r#"{{"type":"init","msg_id":1,"node_id":"{}","node_ids":[{list}]}}"#, seat.id);
             let init = format!(r#"{{"src":"c0","dest":"{}","body":{body}}}"#, seat.id);
             node.handle_line(seat.now, init.as_bytes()).unwrap();
-            Recorded { node, hash, is_compact }
+            Wrapped(Recorded { node, hash, is_compact })
         });
     }
 

@@ -1,9 +1,11 @@
 //! A node that remembers who has sent its latest input, so that the search can tell where a value came from.
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Batch, Instant, Member, Node, NodeIndex, Now, Options, RecoveryError, Rejected, Sum, Transmit};
+use rumormill_core::{Member, Node, Now, Options, Rejected};
 use rumormill_sim::{Machine, Seat};
 use serde_json::{Value as Json, json};
+
+use crate::support::wrapped::{Wrapped, Wrapper};
 
 pub(super) struct Process {
     node: Node<Heap>,
@@ -19,14 +21,14 @@ pub(super) struct Sender {
 
 impl Process {
     /// Starts a node whose `init` lists these members.
-    pub(super) fn start(seat: Seat<'_>, mut options: Options, members: &[String]) -> Self {
+    pub(super) fn start(seat: Seat<'_>, mut options: Options, members: &[String]) -> Wrapped<Self> {
         options.config = seat.config(options.config);
         let mut node = Node::with_options(options).unwrap();
 
         let body = json!({"type": "init", "msg_id": 1, "node_id": seat.id, "node_ids": members});
         let init = json!({"src": "c0", "dest": seat.id, "body": body});
         node.handle_line(seat.now, init.to_string().as_bytes()).unwrap();
-        Self { node, latest_line: Vec::new() }
+        Wrapped(Self { node, latest_line: Vec::new() })
     }
 
     pub(super) fn member(&self) -> &Member<Heap> {
@@ -50,50 +52,20 @@ impl Process {
     }
 }
 
-impl Machine for Process {
+impl Wrapper for Process {
+    type Inner = Node<Heap>;
+
+    fn inner(&self) -> &Node<Heap> {
+        &self.node
+    }
+
+    fn inner_mut(&mut self) -> &mut Node<Heap> {
+        &mut self.node
+    }
+
     fn handle_line(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected> {
         self.latest_line.clear();
         self.latest_line.extend_from_slice(line);
         Machine::handle_line(&mut self.node, now, line)
-    }
-
-    fn handle_timeout(&mut self, now: Now) {
-        self.node.handle_timeout(now);
-    }
-
-    fn poll_transmit(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit> {
-        Machine::poll_transmit(&mut self.node, now, line)
-    }
-
-    fn poll_timeout(&self) -> Option<Instant> {
-        Machine::poll_timeout(&self.node)
-    }
-
-    fn poll_persist(&mut self, now: Now, batch: &mut Vec<u8>) -> Option<Batch> {
-        Machine::poll_persist(&mut self.node, now, batch)
-    }
-
-    fn handle_persisted(&mut self, now: Now, number: u64) {
-        self.node.handle_persisted(now, number);
-    }
-
-    fn recover(&mut self, now: Now, batches: &mut dyn Iterator<Item = (u64, &[u8])>) -> Result<(), RecoveryError> {
-        Machine::recover(&mut self.node, now, batches)
-    }
-
-    fn peer(&self, peer: NodeIndex, seats: usize) -> Option<&str> {
-        Machine::peer(&self.node, peer, seats)
-    }
-
-    fn digest(&self) -> Sum {
-        Machine::digest(&self.node)
-    }
-
-    fn is_settled(&self) -> bool {
-        self.node.is_settled()
-    }
-
-    fn max_message_bytes(&self) -> usize {
-        Machine::max_message_bytes(&self.node)
     }
 }

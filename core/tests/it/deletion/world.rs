@@ -12,6 +12,7 @@ use rumormill_sim::{Cluster, Disk};
 use super::history::{Finding, Item, Kind};
 use super::plan::{Fault, Plan, Workload, pick};
 use super::process::Process;
+use crate::support::wrapped::Wrapped;
 use crate::support::{CALM, Rng};
 
 const SET: &str = "s";
@@ -52,7 +53,7 @@ struct Seat {
 pub(super) struct World {
     plan: Plan,
     rng: Rng,
-    cluster: Cluster<Process>,
+    cluster: Cluster<Wrapped<Process>>,
     seats: Vec<Seat>,
     items: Vec<Item>,
     /// The number of the current operation.

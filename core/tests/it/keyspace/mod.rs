@@ -22,11 +22,12 @@ use std::ops::{Deref, DerefMut};
 
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{
-    Applied, Batch, Config, Event, FEATURE_LEVEL_MAX, Instant, Member, Node, NodeIndex, Now, Operation, OperationError,
-    Options, RecoveryError, Rejected, StoreBudget, Strategy, Sum, Transmit, Value,
+    Applied, Config, Event, FEATURE_LEVEL_MAX, Instant, Member, Node, NodeIndex, Now, Operation, OperationError,
+    Options, RecoveryError, Rejected, StoreBudget, Strategy, Transmit, Value,
 };
-use rumormill_sim::{Cluster, Delay, Disk, Frame, Links, Machine, Seat};
+use rumormill_sim::{Cluster, Delay, Disk, Links, Machine, Seat};
 
+use crate::support::wrapped::{Wrapped, Wrapper, poll_compact};
 use crate::support::{Start, each_strategy_with, reseed};
 
 const LAN: Links = Links { delay: Delay::Uniform { least_us: 500, most_us: 3_000 }, ..crate::support::CALM };
@@ -63,8 +64,8 @@ fn keys_of(member: &Member<Heap>) -> BTreeMap<i64, i64> {
 }
 
 impl Watched {
-    fn new(node: Node<Heap>, form: Form) -> Self {
-        Self { node, form, mirror: BTreeMap::new(), has_recovered: false }
+    fn new(node: Node<Heap>, form: Form) -> Wrapped<Self> {
+        Wrapped(Self { node, form, mirror: BTreeMap::new(), has_recovered: false })
     }
 
     fn follow_events(&mut self) {
@@ -83,44 +84,23 @@ impl Watched {
     }
 }
 
-impl Machine for Watched {
-    fn handle_line(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected> {
-        Machine::handle_line(&mut self.node, now, line)
+impl Wrapper for Watched {
+    type Inner = Node<Heap>;
+
+    fn inner(&self) -> &Node<Heap> {
+        &self.node
     }
 
-    fn handle_timeout(&mut self, now: Now) {
-        self.node.handle_timeout(now);
+    fn inner_mut(&mut self) -> &mut Node<Heap> {
+        &mut self.node
     }
 
     fn poll_transmit(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit> {
         self.follow_events();
-        if self.form == Form::Json || self.node.next_peer().is_none() {
-            return Machine::poll_transmit(&mut self.node, now, line);
+        match self.form {
+            Form::Json => Machine::poll_transmit(&mut self.node, now, line),
+            Form::Compact => poll_compact(&mut self.node, now, line),
         }
-
-        // 16 bytes are left for the frame around the message.
-        let mut message = Vec::new();
-        let max_bytes = self.node.config().max_message_bytes - 16;
-        let to = self.node.poll_compact(now, max_bytes, &mut message).unwrap();
-        let member = self.node.member()?;
-        Frame::put(member.id(member.me()), &message, line);
-        to.map(Transmit::Gossip)
-    }
-
-    fn poll_timeout(&self) -> Option<Instant> {
-        Machine::poll_timeout(&self.node)
-    }
-
-    fn poll_persist(&mut self, now: Now, batch: &mut Vec<u8>) -> Option<Batch> {
-        Machine::poll_persist(&mut self.node, now, batch)
-    }
-
-    fn handle_persisted(&mut self, now: Now, number: u64) {
-        self.node.handle_persisted(now, number);
-    }
-
-    fn handle_disk_full(&mut self, now: Now, number: u64) {
-        self.node.handle_disk_full(now, number);
     }
 
     fn recover(&mut self, now: Now, batches: &mut dyn Iterator<Item = (u64, &[u8])>) -> Result<(), RecoveryError> {
@@ -138,18 +118,6 @@ impl Machine for Watched {
 
     fn peer(&self, peer: NodeIndex, _: usize) -> Option<&str> {
         Some(self.node.member()?.id(peer))
-    }
-
-    fn digest(&self) -> Sum {
-        Machine::digest(&self.node)
-    }
-
-    fn is_settled(&self) -> bool {
-        self.node.is_settled()
-    }
-
-    fn max_message_bytes(&self) -> usize {
-        self.node.max_message_bytes()
     }
 
     fn summary(&self) -> String {
@@ -231,7 +199,7 @@ impl Default for Setup {
 
 /// A cluster of [`Watched`] nodes. It dereferences to the simulator's [`Cluster`].
 struct Sim {
-    cluster: Cluster<Watched>,
+    cluster: Cluster<Wrapped<Watched>>,
     /// The options with which each node starts next.
     options: Vec<Options>,
     form: Form,
@@ -241,7 +209,7 @@ struct Sim {
 }
 
 impl Deref for Sim {
-    type Target = Cluster<Watched>;
+    type Target = Cluster<Wrapped<Watched>>;
 
     fn deref(&self) -> &Self::Target {
         &self.cluster

@@ -18,6 +18,7 @@ use rumormill_sim::{Cluster, Condition, Delay, Disk, Links};
 
 use super::commands::{self, Command};
 use super::{Hash, Recorded};
+use crate::support::wrapped::Wrapped;
 use crate::support::{self, CALM, Rng};
 
 const SEEDS: u64 = 12;
@@ -100,7 +101,7 @@ impl Sample {
 
 /// One small cluster.
 struct Run {
-    cluster: Cluster<Recorded>,
+    cluster: Cluster<Wrapped<Recorded>>,
     hash: Rc<RefCell<Hash>>,
     rng: Rng,
     sample: Sample,
@@ -132,7 +133,8 @@ impl Run {
         let options = self.sample.options(self.strategy);
         let hash = Rc::clone(&self.hash);
         self.cluster.crash(at);
-        self.cluster.start(at, |seat| Recorded { node: seat.node_with_options(options), hash, is_compact: at != 1 });
+        self.cluster
+            .start(at, |seat| Wrapped(Recorded { node: seat.node_with_options(options), hash, is_compact: at != 1 }));
 
         if self.sample.is_service {
             self.with(at, |member, _| {

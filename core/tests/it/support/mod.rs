@@ -3,6 +3,7 @@
 
 pub(crate) mod disk;
 pub(crate) mod one;
+pub(crate) mod wrapped;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -16,6 +16,7 @@ use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
 use rumormill_core::{Change, Config, Member, Strategy, Value};
 use rumormill_sim::Cluster;
 
+use crate::support::wrapped::Wrapped;
 use crate::support::{self, CALM};
 use observed::{Line, Observed, SharedLog, Wait};
 
@@ -25,7 +26,7 @@ const QUIET_TIMEOUT_MS: u64 = 300_000;
 
 /// A running script.
 struct Script<S: Application> {
-    cluster: Cluster<Observed<S>>,
+    cluster: Cluster<Wrapped<Observed<S>>>,
     log: SharedLog,
     config: Config,
     limits: Limits,

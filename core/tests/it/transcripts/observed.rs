@@ -7,10 +7,11 @@ use std::rc::Rc;
 
 use rumormill_core::causality::Sum;
 use rumormill_core::data_type::Application;
-use rumormill_core::{Instant, Member, NodeIndex, Now, Rejected, Transmit};
+use rumormill_core::{Instant, Member, Now, Rejected, Transmit};
 use rumormill_sim::Machine;
 
 use super::summary::summarize;
+use crate::support::wrapped::{Wrapped, Wrapper};
 
 pub(super) enum Line {
     /// A line of the script, or the summary of skipped messages.
@@ -90,8 +91,8 @@ pub(super) struct Observed<S: Application> {
 }
 
 impl<S: Application> Observed<S> {
-    pub(super) fn new(member: Member<S>, log: SharedLog) -> Self {
-        Self { member, wait: None, log, converged_on: None, is_sending: false }
+    pub(super) fn new(member: Member<S>, log: SharedLog) -> Wrapped<Self> {
+        Wrapped(Self { member, wait: None, log, converged_on: None, is_sending: false })
     }
 
     fn record(&self, now: Now, event: &str) {
@@ -118,14 +119,20 @@ impl<S: Application> Observed<S> {
     }
 }
 
-impl<S: Application> Machine for Observed<S> {
+impl<S: Application> Wrapper for Observed<S> {
+    type Inner = Member<S>;
+
+    fn inner(&self) -> &Member<S> {
+        &self.member
+    }
+
+    fn inner_mut(&mut self) -> &mut Member<S> {
+        &mut self.member
+    }
+
     fn handle_line(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected> {
         self.log.borrow_mut().delivered.insert(String::from_utf8_lossy(line).into_owned());
         self.member.handle_line(now, line)
-    }
-
-    fn handle_timeout(&mut self, now: Now) {
-        self.member.handle_timeout(now);
     }
 
     fn poll_transmit(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit> {
@@ -142,25 +149,5 @@ impl<S: Application> Machine for Observed<S> {
             self.log.borrow_mut().lines.push(Line::Message { at: now.at, cause, json });
         }
         sent
-    }
-
-    fn poll_timeout(&self) -> Option<Instant> {
-        Machine::poll_timeout(&self.member)
-    }
-
-    fn peer(&self, peer: NodeIndex, seats: usize) -> Option<&str> {
-        Machine::peer(&self.member, peer, seats)
-    }
-
-    fn digest(&self) -> Sum {
-        self.member.digest()
-    }
-
-    fn is_settled(&self) -> bool {
-        self.member.is_settled()
-    }
-
-    fn max_message_bytes(&self) -> usize {
-        Machine::max_message_bytes(&self.member)
     }
 }
