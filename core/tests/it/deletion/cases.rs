@@ -1,5 +1,6 @@
 //! Single faults of deletion, each with its cause arranged. `faults/overtaking_deletions.rs` has those of gaps.
 
+use rumormill_core::gossip::Rule;
 use rumormill_core::storage::Limits;
 use rumormill_core::{Config, Member, Operation, Options, Strategy, Value};
 
@@ -64,6 +65,42 @@ fn an_element_survives_an_author_that_adds_it_again_and_is_lost_during_the_catch
         sim.heal();
         sim.fall_silent(60_000);
         assert!(sim.nodes().all(|node| node.set_contains("admins", "root")), "{strategy:?}");
+    }
+}
+
+#[test]
+fn a_node_that_has_purged_its_own_deletion_agrees_with_a_peer_that_keeps_it() {
+    const SLOW: usize = 2;
+    const KEY: Value<'_> = Value::Int(0);
+
+    let ends_without_the_key = |strategy, without: &[Rule]| {
+        let mut options = Options::new(Config { strategy, ..Config::default() });
+        options.limits = Some(limits(3));
+        let mut sim = Sim::with_options(3, 1, CALM, options);
+        options.keeps_tombstones = true;
+        sim.start_with(PEER, options);
+        sim.switch_off(without);
+
+        execute(&mut sim, Operation::Delete { key: KEY });
+        sim.fall_silent(60_000);
+        assert_eq!([WRITER, PEER].map(|at| sim.node(at).store().map.tombstones()), [0, 1]);
+
+        // A write with an older timestamp is new to the node that has purged the tombstone.
+        sim.partition(&[PEER]);
+        sim.set_clock(SLOW, Some(-60_000_000));
+        sim.restart(SLOW, None);
+        sim.with(SLOW, |node, now| node.execute(now, put(0))).unwrap();
+        sim.run_for_ms(30_000);
+        assert!(sim.node(WRITER).store().map.get(KEY).is_some(), "{strategy:?}");
+
+        sim.heal();
+        sim.run_for_ms(120_000);
+        sim.is_silent() && sim.nodes().all(|node| node.store().map.get(KEY).is_none())
+    };
+
+    for strategy in Strategy::ALL {
+        assert!(ends_without_the_key(strategy, &[]), "{strategy:?}");
+        assert!(!ends_without_the_key(strategy, &[Rule::DeletedAgain]), "{strategy:?}");
     }
 }
 
