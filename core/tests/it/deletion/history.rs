@@ -1,11 +1,20 @@
 //! The changes of one key or element, what each node has shown of them, and the verdict.
 //!
 //! A change is *kept* if it cannot have been lost with a node: a process that is still running has shown it, or its
-//! author has it on a disk. In the end, every node must show the newest kept change or a newer one.
+//! author has it on a disk. In the end, every node must show the newest kept change or a newer one, and no process may
+//! go backwards before that. `limits.rs` recognizes the exceptions that the manual documents.
 //!
-//! The documented limits use three terms of the core. A *dot* names a change by its author, epoch and sequence number.
-//! A node *marks* a dot by recording it in its version vector. A *hole* is a dot whose entry a node has dropped or
-//! skipped without knowing that it is dead; the node asks the other members about it.
+//! A *dot* names a change by its author, epoch and sequence number. A node *marks* a dot by recording it in its version
+//! vector. The marked dots of an epoch up to the first gap are its *frontier*.
+
+mod limits;
+mod near_misses;
+
+use std::collections::BTreeSet;
+
+pub(super) use limits::{Circumstances, Limit, Span};
+
+use super::plan::Data;
 
 /// The maximum number of nodes in a run.
 pub(super) const SEATS_MAX: usize = 6;
@@ -24,8 +33,14 @@ pub(super) struct Version {
     pub(super) kind: Kind,
 }
 
+impl Version {
+    fn of_write(stamp_us: u64) -> Self {
+        Self { stamp_us, kind: Kind::Write }
+    }
+}
+
 /// Where a change was made.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Origin {
     pub(super) author: usize,
     pub(super) epoch: u64,
@@ -33,12 +48,48 @@ pub(super) struct Origin {
     pub(super) is_on_disk: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Change {
     version: Version,
     origin: Origin,
     /// Whether the author has lost its data since.
     is_orphaned: bool,
+    /// The seats in which a process has exited after it had marked this change.
+    lost_by: BTreeSet<usize>,
+    /// The limits whose causes this write has met.
+    causes: BTreeSet<Limit>,
+}
+
+/// What a process knows of a dot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Mark {
+    Missing,
+    BehindGap,
+    InFrontier,
+}
+
+/// The sender of a process's latest input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    DeadProcess,
+    LivePeer { seat: usize },
+}
+
+/// The inner state of a process that is being read.
+#[derive(Clone, Copy)]
+pub(super) struct Witness<'a> {
+    pub(super) seat: usize,
+    /// Its watermark before the latest input.
+    pub(super) watermark_us: u64,
+    /// `None` unless the process has joined a running cluster without data, and its latest input was a message.
+    pub(super) source_after_empty_start: Option<Source>,
+    pub(super) mark_of: &'a dyn Fn(Origin) -> Mark,
+}
+
+impl Witness<'_> {
+    fn has_marked(&self, change: &Change) -> bool {
+        (self.mark_of)(change.origin) != Mark::Missing
+    }
 }
 
 /// What one process has shown of an item.
@@ -46,100 +97,110 @@ struct Change {
 struct Shown {
     /// The timestamp of the value that it shows now.
     stamp_us: Option<u64>,
+    /// The timestamp of the value that it has stopped showing, until a deletion explains that.
+    missing_us: Option<u64>,
     newest: Option<Version>,
 }
 
 /// How a new reading relates to the earlier ones of the same process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reading {
-    Unchanged,
-    Newer,
+    Consistent,
     /// An older value, a deleted one, or no value although nobody has deleted it.
     Backwards,
 }
 
-/// The cases that `docs/internals/level-0.md` lists, as far as the faults of the search can cause them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Limit {
-    LateMessageOfDeadProcess,
-    NewerWriteLost,
-    ForgottenNewcomer,
-    SlowClock,
-    DeletionBeyondWindow,
-    /// This one ends when the writes pause.
-    UnsavedDeletion,
-}
-
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// A node went backwards, and recovered.
-    Brief,
     Limit(Limit),
     Failure(String),
 }
 
-/// What the limits depend on, apart from the history of the item.
-#[derive(Clone, Copy)]
-pub(super) struct Circumstances {
-    pub(super) level: u8,
-    /// The seat of a newcomer, if a member that knew it has lost its data before all others knew it too.
-    pub(super) forgotten_newcomer: Option<usize>,
-    /// Whether any node has marked the dot of the newest kept change, and can therefore pass it on.
-    pub(super) is_marked: bool,
-}
-
 /// A key, or an element of the set.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Item {
+    data: Data,
     /// In the order in which they were made.
     changes: Vec<Change>,
     shown: [Shown; SEATS_MAX],
     /// The newest change that an earlier process in each seat has shown.
     shown_before_restart: [Option<Version>; SEATS_MAX],
-    has_gone_backwards: bool,
-    /// The writes that a process has received from a dead one, after it had started without data.
-    late_stamps_us: Vec<u64>,
-    /// Whether a deletion has reached a node too far beyond its frontier to be marked.
-    has_deletion_beyond_window: bool,
 }
 
 impl Item {
+    pub(super) fn new(data: Data) -> Self {
+        Self { data, changes: Vec::new(), shown: Default::default(), shown_before_restart: Default::default() }
+    }
+
     /// Records a change that its author has acknowledged.
     pub(super) fn record_change(&mut self, version: Version, origin: Origin) {
-        self.changes.push(Change { version, origin, is_orphaned: false });
+        let (lost_by, causes) = Default::default();
+        self.changes.push(Change { version, origin, is_orphaned: false, lost_by, causes });
 
         let shown = &mut self.shown[origin.author];
         shown.newest = shown.newest.max(Some(version));
     }
 
-    /// Records that the process in `seat` shows the value with this timestamp, or none.
-    pub(super) fn record_reading(&mut self, seat: usize, stamp_us: Option<u64>) -> Reading {
-        let before = self.shown[seat];
-        let version = match (before.stamp_us, stamp_us) {
-            _ if before.stamp_us == stamp_us => return Reading::Unchanged,
-            (_, Some(stamp_us)) => Some(Version { stamp_us, kind: Kind::Write }),
-            // A missing value has no timestamp. Assume the oldest deletion that explains its absence, because a later
-            // one would count as kept although it may never have arrived.
-            (deleted_us, None) => self.deletions().filter(|deletion| Some(deletion.stamp_us) >= deleted_us).min(),
-        };
-        self.shown[seat] = Shown { stamp_us, newest: before.newest.max(version) };
+    /// Records that a process shows the value with this timestamp, or none.
+    pub(super) fn record_reading(
+        &mut self,
+        witness: &Witness<'_>,
+        stamp_us: Option<u64>,
+        circumstances: Circumstances,
+    ) -> Reading {
+        let before = self.shown[witness.seat];
+        let Some(stamp_us) = stamp_us else { return self.record_absence(witness) };
+        if before.stamp_us == Some(stamp_us) {
+            return Reading::Consistent;
+        }
 
-        // A missing value may stand for any later deletion too, so it goes backwards only if none explains it.
-        let is_backwards = version.is_none() || (stamp_us.is_some() && version < before.newest);
-        self.has_gone_backwards |= is_backwards;
-        if is_backwards { Reading::Backwards } else { Reading::Newer }
+        let version = Version::of_write(stamp_us);
+        self.record_arrival(witness, version, circumstances);
+        let newest = before.newest.max(Some(version));
+        self.shown[witness.seat] = Shown { stamp_us: Some(stamp_us), missing_us: None, newest };
+
+        if Some(version) < before.newest { Reading::Backwards } else { Reading::Consistent }
     }
 
-    pub(super) fn record_late_write(&mut self, stamp_us: u64) {
-        self.late_stamps_us.push(stamp_us);
+    /// A missing value has no timestamp. This assumes the oldest deletion that explains its absence, because a later
+    /// one would count as kept although it may never have arrived.
+    fn record_absence(&mut self, witness: &Witness<'_>) -> Reading {
+        let before = self.shown[witness.seat];
+        let Some(missing_us) = before.stamp_us.or(before.missing_us) else { return Reading::Consistent };
+        let value = Version::of_write(missing_us);
+
+        let required_mark = self.mark_that_proves_deletion(value);
+        let received = self.deletions_of(value).filter(|deletion| (witness.mark_of)(deletion.origin) >= required_mark);
+        let deletion = received.map(|deletion| deletion.version).min();
+        let missing_us = deletion.is_none().then_some(missing_us);
+        self.shown[witness.seat] = Shown { stamp_us: None, missing_us, newest: before.newest.max(deletion) };
+
+        let has_just_vanished = before.stamp_us.is_some();
+        if has_just_vanished && !self.has_deletion_of(value) { Reading::Backwards } else { Reading::Consistent }
     }
 
-    pub(super) fn record_deletion_beyond_window(&mut self) {
-        self.has_deletion_beyond_window = true;
+    /// What a process must know of a deletion before the absence of `value` counts as that deletion.
+    fn mark_that_proves_deletion(&self, value: Version) -> Mark {
+        let first = self.changes[0].origin;
+        let is_from_first_epoch =
+            |write: &Change| (write.origin.author, write.origin.epoch) == (first.author, first.epoch);
+
+        if self.data == Data::Elements && !self.writes().all(is_from_first_epoch) {
+            // An element has an entry for each epoch that added it, and their tombstones can arrive separately.
+            Mark::InFrontier
+        } else if self.is_overwritten(value) {
+            // An overwritten value can also be missing until its successor arrives.
+            Mark::BehindGap
+        } else {
+            Mark::Missing
+        }
     }
 
     /// Even with a disk, a node may not have saved the changes of its peers yet.
-    pub(super) fn record_exit(&mut self, seat: usize) {
+    pub(super) fn record_exit(&mut self, witness: &Witness<'_>) {
+        let seat = witness.seat;
+        self.record_lost_changes(witness);
+
         self.shown_before_restart[seat] = self.shown_before_restart[seat].max(self.shown[seat].newest);
         self.shown[seat] = Shown::default();
     }
@@ -161,15 +222,33 @@ impl Item {
     }
 
     pub(super) fn is_deleted(&self) -> bool {
-        self.deletions().next().is_some()
+        self.changes.iter().any(|change| change.version.kind == Kind::Deletion)
     }
 
     pub(super) fn latest_author(&self) -> usize {
         self.changes.last().unwrap().origin.author
     }
 
-    fn deletions(&self) -> impl Iterator<Item = Version> {
-        self.changes.iter().map(|change| change.version).filter(|version| version.kind == Kind::Deletion)
+    fn writes(&self) -> impl Iterator<Item = &Change> {
+        self.changes.iter().filter(|change| change.version.kind == Kind::Write)
+    }
+
+    /// The deletions that are at least as new as `version`.
+    fn deletions_of(&self, version: Version) -> impl Iterator<Item = &Change> {
+        self.changes.iter().filter(move |change| change.version.kind == Kind::Deletion && change.version >= version)
+    }
+
+    fn has_deletion_of(&self, version: Version) -> bool {
+        self.deletions_of(version).next().is_some()
+    }
+
+    /// The other writes that replace `write`. Clients cannot tell the additions of an element apart.
+    fn successors<'a>(&'a self, write: &'a Change) -> impl Iterator<Item = &'a Change> {
+        self.writes().filter(move |other| other.origin != write.origin && other.version >= write.version)
+    }
+
+    fn is_overwritten(&self, value: Version) -> bool {
+        self.writes().any(|write| write.version == value && self.successors(write).next().is_some())
     }
 
     fn newest_kept(&self) -> Option<Version> {
@@ -178,92 +257,41 @@ impl Item {
         shown.chain(on_disk.map(|change| change.version)).max()
     }
 
-    pub(super) fn origin_of_newest_kept(&self) -> Option<Origin> {
-        let position = self.position(self.newest_kept()?)?;
-        Some(self.changes[position].origin)
-    }
-
     /// Whether the process in `seat` shows a value that a kept deletion has removed.
     pub(super) fn shows_deleted_value(&self, seat: usize) -> bool {
         let is_kept_deletion = self.newest_kept().is_some_and(|kept| kept.kind == Kind::Deletion);
         is_kept_deletion && self.is_shown_by(seat) && !self.is_right_on(seat)
     }
 
-    fn is_right_on(&self, seat: usize) -> bool {
+    /// Whether the process in `seat` shows the newest kept change, or a newer one.
+    pub(super) fn is_right_on(&self, seat: usize) -> bool {
         let Some(kept) = self.newest_kept() else { return true };
-        let Some(stamp_us) = self.shown[seat].stamp_us else {
-            return self.deletions().any(|deletion| deletion >= kept);
-        };
-
-        // A write from a slow clock has an old timestamp, but stays if the newer entries were purged before it.
-        let shown = Version { stamp_us, kind: Kind::Write };
-        shown >= kept || self.position(shown) > self.position(kept)
-    }
-
-    fn position(&self, version: Version) -> Option<usize> {
-        self.changes.iter().position(|change| change.version == version)
-    }
-
-    /// Judges a deleted value that the process in `seat` still shows after a long time of constant writes.
-    pub(super) fn judge_under_load(&self, seat: usize, circumstances: Circumstances) -> Finding {
-        let shown = self.shown[seat].stamp_us.map(|stamp_us| Version { stamp_us, kind: Kind::Write });
-        let is_from_old_disk = self.shown_before_restart[seat] > shown;
-        if circumstances.level == 0 && is_from_old_disk {
-            return Finding::Limit(Limit::UnsavedDeletion);
+        match self.shown[seat].stamp_us {
+            Some(stamp_us) => Version::of_write(stamp_us) >= kept,
+            None => self.has_deletion_of(kept),
         }
-
-        self.explain(seat, circumstances, "a deletion does not spread while writes go on")
     }
 
-    /// Judges what the process in `seat` shows once the cluster is silent.
-    pub(super) fn judge_at_end(&self, seat: usize, circumstances: Circumstances) -> Option<Finding> {
-        if self.is_right_on(seat) {
-            return self.has_gone_backwards.then_some(Finding::Brief);
-        }
-
-        Some(self.explain(seat, circumstances, "the final state is wrong"))
-    }
-
-    /// Finds the documented cause of a wrong result, or else reports it as `failure`.
-    fn explain(&self, seat: usize, circumstances: Circumstances, failure: &str) -> Finding {
-        let stamp_us = self.shown[seat].stamp_us;
-        let limit = match stamp_us {
-            Some(stamp_us) => self.cause_of_return(stamp_us, circumstances),
-            None => self.cause_of_loss(circumstances),
-        };
+    /// Finds the documented cause of a wrong result in `seat` that has lasted for `span`, or else reports a failure.
+    pub(super) fn judge(&self, seat: usize, span: Span, circumstances: Circumstances) -> Finding {
+        let Shown { stamp_us, missing_us, .. } = self.shown[seat];
         let kept = self.newest_kept();
-        let story = || format!("{failure}: n{seat} shows {stamp_us:?} instead of {kept:?}, after {:?}", self.changes);
-        limit.map_or_else(|| Finding::Failure(story()), Finding::Limit)
-    }
+        let lost = if span == Span::Brief { missing_us.map(Version::of_write) } else { kept };
 
-    /// The documented cause for which the write with this timestamp has outlived a newer change.
-    fn cause_of_return(&self, stamp_us: u64, circumstances: Circumstances) -> Option<Limit> {
-        if circumstances.level > 0 {
-            return None;
+        let limits = match stamp_us {
+            Some(stamp_us) => self.causes_of_return(seat, Version::of_write(stamp_us), circumstances),
+            None => lost.map(|lost| self.causes_of_loss(lost, circumstances)).unwrap_or_default(),
+        };
+        if let Some(limit) = limits.into_iter().find(|limit| limit.span() >= span) {
+            return Finding::Limit(limit);
         }
-        let position = self.position(Version { stamp_us, kind: Kind::Write })?;
-        let is_from_slow_clock = |later: &Change| later.version.stamp_us < stamp_us;
 
-        if self.late_stamps_us.contains(&stamp_us) {
-            Some(Limit::LateMessageOfDeadProcess)
-        } else if circumstances.forgotten_newcomer == Some(self.changes[position].origin.author) {
-            Some(Limit::ForgottenNewcomer)
-        } else if self.changes[position..].iter().any(is_from_slow_clock) {
-            Some(Limit::SlowClock)
-        } else if self.has_deletion_beyond_window && !circumstances.is_marked {
-            Some(Limit::DeletionBeyondWindow)
-        } else {
-            None
-        }
-    }
-
-    /// The documented cause for which a kept value is missing. Only level 2 has the holes that prevent it.
-    fn cause_of_loss(&self, circumstances: Circumstances) -> Option<Limit> {
-        let kept = self.newest_kept()?;
-        let later_changes = &self.changes[self.position(kept)? + 1..];
-
-        let is_lost_successor = |later: &Change| later.is_orphaned && later.version >= kept;
-        let is_replaced = circumstances.level < 2 && later_changes.iter().any(is_lost_successor);
-        is_replaced.then_some(Limit::NewerWriteLost)
+        let failure = match span {
+            Span::Brief => "a node goes backwards",
+            Span::UntilPause => "a deletion does not spread while writes go on",
+            Span::Permanent => "the final state is wrong",
+        };
+        let changes = &self.changes;
+        Finding::Failure(format!("{failure}: n{seat} shows {stamp_us:?} instead of {kept:?}, after {changes:?}"))
     }
 }

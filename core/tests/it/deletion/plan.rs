@@ -1,5 +1,6 @@
 //! What one run of the search consists of: a cluster, a workload and one or two kinds of fault.
 
+use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Config, Options, Strategy};
 use rumormill_sim::{Delay, Links};
@@ -18,6 +19,28 @@ pub(super) enum Fault {
     Leave,
     Join,
     ClockSkew,
+    /// Nodes restart as clusters of their own, clusters merge, and running members are removed and admitted again.
+    Merges,
+}
+
+/// What the nodes do with confirmed tombstones. Only level 0 can keep them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tombstones {
+    /// As on devices, and in the core by default.
+    Purged,
+    /// With [`Options::keeps_tombstones`], and space for all tombstones of a run.
+    AllKept,
+    /// With that option and small stores, so that the older ones are purged.
+    NewestKept,
+    /// Only the nodes in even seats have the option, as during an upgrade.
+    KeptBySome,
+}
+
+impl Tombstones {
+    /// Uses a generator of its own, so that a case has the same faults and operations with any of the choices.
+    fn draw(rng: &Rng) -> Self {
+        Rng(!rng.0).pick(&[Self::Purged, Self::Purged, Self::AllKept, Self::NewestKept, Self::KeptBySome])
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +59,8 @@ pub(super) enum Workload {
     Churn,
     /// Many items are created in bursts, and the first few are renewed again and again.
     Directory,
+    /// All nodes write any key in bursts, also keys that they have not seen, and sometimes with the same timestamp.
+    Overwrites,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -44,15 +69,18 @@ pub(super) struct Plan {
     pub(super) nodes: usize,
     pub(super) level: u8,
     pub(super) has_disks: bool,
-    strategy: Strategy,
+    pub(super) tombstones: Tombstones,
+    /// A rule that is switched off on all nodes.
+    pub(super) without: Option<Rule>,
+    pub(super) strategy: Strategy,
     pub(super) interval_ms: u32,
     /// A small limit splits a backlog into several messages, of which only some may arrive.
-    message_bytes: Option<usize>,
+    pub(super) message_bytes: Option<usize>,
 
     /// Both can be the same, and the run then has only that kind.
-    faults: [Fault; 2],
-    delay: Delay,
-    loss: f64,
+    pub(super) faults: [Fault; 2],
+    pub(super) delay: Delay,
+    pub(super) loss: f64,
     pub(super) has_bursts_of_loss: bool,
     /// On average, without the crashes that follow another. Each restart makes the GC rounds start again.
     pub(super) restarts: u64,
@@ -91,10 +119,13 @@ impl Plan {
             Delay::Exponential { mean_us: 400_000 },
         ];
         let nodes = pick(rng, &[2, 2, 3, 3, 3, 4, 5]);
+        let level = pick(rng, &[0, 0, 0, 1, 2, 2]);
 
         Self {
             nodes,
-            level: pick(rng, &[0, 0, 0, 1, 2, 2]),
+            level,
+            tombstones: if level == 0 { Tombstones::draw(rng) } else { Tombstones::Purged },
+            without: None,
             has_disks: rng.chance(200),
             // `rumor` repeats recent changes in each push, which leaves fewer gaps.
             strategy: pick(rng, &[Strategy::Rumor, Strategy::Relay, Strategy::Relay]),
@@ -111,6 +142,31 @@ impl Plan {
         }
     }
 
+    /// Draws diskless nodes at level 0 that store keys, on links that lose nothing.
+    pub(super) fn draw_calm(rng: &mut Rng) -> Self {
+        Self {
+            level: 0,
+            has_disks: false,
+            tombstones: Tombstones::draw(rng),
+            delay: Delay::Uniform { least_us: 1_000, most_us: 60_000 },
+            loss: 0.0,
+            has_bursts_of_loss: false,
+            faults: [Fault::Reordering; 2],
+            data: Data::Keys,
+            ..Self::draw(rng)
+        }
+    }
+
+    pub(super) fn draw_merges(rng: &mut Rng) -> Self {
+        Self {
+            nodes: 5,
+            writers: 5,
+            faults: [Fault::Merges; 2],
+            workload: Workload::Overwrites,
+            ..Self::draw_calm(rng)
+        }
+    }
+
     pub(super) fn has(&self, fault: Fault) -> bool {
         self.faults.contains(&fault)
     }
@@ -124,8 +180,9 @@ impl Plan {
         Links { delay: self.delay, loss: self.loss, ..CALM }
     }
 
-    /// The stores have space for every key of a run, so no node has to evict or refuse one.
-    pub(super) fn options(&self) -> Options {
+    /// The stores have space for every key of a run, so no node has to evict or refuse one. Small stores have that space
+    /// as headroom, and may reject their own clients' writes.
+    pub(super) fn options(&self, seat: usize) -> Options {
         let mut config = Config {
             strategy: self.strategy,
             gossip_interval_ms: Some(self.interval_ms),
@@ -135,15 +192,29 @@ impl Plan {
         };
         config.max_message_bytes = self.message_bytes.unwrap_or(config.max_message_bytes);
 
+        // A node keeps a quarter of this many tombstones, and a run has fewer than 256.
+        let keys = match self.tombstones {
+            Tombstones::Purged => 512,
+            Tombstones::AllKept | Tombstones::KeptBySome => 1_024,
+            Tombstones::NewestKept if self.workload == Workload::Churn => 64,
+            Tombstones::NewestKept => 32,
+        };
+
         let mut options = Options::new(config);
+        options.keeps_tombstones = match self.tombstones {
+            Tombstones::Purged => false,
+            Tombstones::AllKept | Tombstones::NewestKept => true,
+            Tombstones::KeptBySome => seat.is_multiple_of(2),
+        };
+        options.store_headroom = self.tombstones == Tombstones::NewestKept;
         options.feature_level = self.level;
         options.limits = Some(Limits {
             rows: 256,
             values: 64,
             dense_values: 64,
-            keys: 512,
+            keys,
             text_bytes: 64,
-            store_text_bytes: 16 << 10,
+            store_text_bytes: 32 << 10,
             payload_bytes: 256,
             staged_bytes: 8_192,
             held_replies: 16,

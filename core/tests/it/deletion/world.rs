@@ -2,8 +2,12 @@
 
 mod clients;
 mod faults;
+mod merges;
+mod near_misses;
 mod observation;
 mod verdicts;
+
+use std::ops::Range;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Sum, Value};
@@ -48,6 +52,22 @@ struct Seat {
     crashes_again_at: Option<u64>,
     /// The state that was last compared with the history.
     observed: Option<Sum>,
+    /// The watermark and the number of tombstones after the previous step.
+    watermark_us: u64,
+    tombstones: usize,
+}
+
+impl Seat {
+    fn new(status: Status) -> Self {
+        Self {
+            status,
+            has_started_empty: false,
+            crashes_again_at: None,
+            observed: None,
+            watermark_us: 0,
+            tombstones: 0,
+        }
+    }
 }
 
 pub(super) struct World {
@@ -60,7 +80,12 @@ pub(super) struct World {
     operation: u64,
     /// When the plan's single removal, leave or join happens.
     membership_changes: Vec<(Fault, u64)>,
-    forgotten_newcomer: Option<usize>,
+    /// Whether the only member that knew the newcomer has lost its data, and not all members know it again.
+    is_newcomer_forgotten: bool,
+    /// The highest watermark that any process has had.
+    watermark_us: u64,
+    /// The verdicts on the nodes that have gone backwards so far.
+    findings: Vec<Finding>,
     /// The item of the latest operation, and what that has done.
     latest_change: Option<(usize, Kind)>,
     has_healed: bool,
@@ -76,16 +101,17 @@ impl World {
         let changes = [Fault::Removal, Fault::Leave, Fault::Join].into_iter().filter(|fault| plan.has(*fault));
         let half = plan.operations() / 2;
         let membership_changes = changes.map(|fault| (fault, half + rng.below(half))).collect();
-        let vacant = Seat { status: Status::Vacant, has_started_empty: false, crashes_again_at: None, observed: None };
         let mut world = Self {
             plan,
             rng,
             cluster,
-            seats: vec![vacant; plan.nodes + 1],
+            seats: vec![Seat::new(Status::Vacant); plan.nodes + 1],
             items: Vec::new(),
             operation: 0,
             membership_changes,
-            forgotten_newcomer: None,
+            is_newcomer_forgotten: false,
+            watermark_us: 0,
+            findings: Vec::new(),
             latest_change: None,
             has_healed: false,
         };
@@ -119,6 +145,7 @@ impl World {
         self.heal();
         let mut findings = self.write_until_deletions_spread();
         findings.extend(self.settle());
+        findings.extend(self.findings);
         findings
     }
 
@@ -149,13 +176,21 @@ impl World {
     }
 
     fn start(&mut self, seat: usize) {
-        let ids = self.cluster.ids();
-        let members = if seat == self.newcomer() { ids[seat..].to_vec() } else { ids[..self.plan.nodes].to_vec() };
-        let options = self.plan.options();
         for receiver in 0..self.seats.len() {
             self.cluster.cuts_mut().remove(seat, receiver);
         }
+
+        let members = if seat == self.newcomer() { seat..seat + 1 } else { 0..self.plan.nodes };
+        self.start_with_members(seat, members);
+    }
+
+    fn start_with_members(&mut self, seat: usize, members: Range<usize>) {
+        let members = self.cluster.ids()[members].to_vec();
+        let options = self.plan.options(seat);
         self.cluster.start(seat, |seat| Process::start(seat, options, &members));
+        if let Some(rule) = self.plan.without {
+            self.cluster.with(seat, |process, _| process.member_mut().switch_off(rule));
+        }
         self.seats[seat].status = Status::Running;
 
         // A node contacts its peers only after its first request.
@@ -165,10 +200,12 @@ impl World {
 
     fn crash(&mut self, seat: usize, status: Status) {
         let loses_data = status == Status::Dead || !self.plan.has_disks;
-        let newcomer = self.newcomer();
-        let is_known_to_all = self.running().all(|other| self.knows(other, newcomer));
-        if loses_data && self.knows(seat, newcomer) && !is_known_to_all {
-            self.forgotten_newcomer = Some(newcomer);
+        self.record_exit(seat);
+        if loses_data {
+            self.record_loss_of_member(seat);
+            for item in &mut self.items {
+                item.record_data_loss(seat);
+            }
         }
 
         // Half of the crashes also take the messages that the node has just sent.
@@ -176,13 +213,7 @@ impl World {
         if self.rng.chance(500) {
             self.cluster.mute(&[seat]);
         }
-        self.seats[seat] = Seat { status, has_started_empty: loses_data, crashes_again_at: None, observed: None };
-        for item in &mut self.items {
-            item.record_exit(seat);
-            if loses_data {
-                item.record_data_loss(seat);
-            }
-        }
+        self.seats[seat] = Seat { has_started_empty: loses_data, ..Seat::new(status) };
     }
 
     fn run_for_ms(&mut self, ms: u64) {

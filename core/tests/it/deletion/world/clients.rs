@@ -20,11 +20,12 @@ impl World {
         let Some(receipt) = self.execute(author, number, kind) else { return };
 
         if number == self.items.len() {
-            self.items.push(Item::default());
+            self.items.push(Item::new(self.plan.data));
         }
         let stamp_us = if self.plan.data == Data::Keys { receipt.stamp_us } else { ELEMENT_STAMP_US };
         let origin = Origin { author, epoch: receipt.epoch, seq: receipt.seq, is_on_disk: self.plan.has_disks };
         self.items[number].record_change(Version { stamp_us, kind }, origin);
+        self.record_change_while_forgotten(number);
         self.latest_change = Some((number, kind));
         self.observe(author);
     }
@@ -49,13 +50,16 @@ impl World {
             Workload::Churn => 1 + self.rng.below(BUSY_INTERVAL_MS),
             Workload::Directory if self.rng.chance(800) => 1,
             Workload::Directory => self.rng.below(1_000),
+            Workload::Overwrites if self.rng.chance(700) => 0,
+            Workload::Overwrites => pick(&mut self.rng, &[10, 100, 1_000, 10_000]),
         }
     }
 
     /// The number of an item, and what `author` does with it.
     fn draw_change(&mut self, author: usize) -> (usize, Kind) {
         let new_item = (self.items.len(), Kind::Write);
-        if self.plan.data == Data::Keys && !self.items.is_empty() && self.rng.chance(50) {
+        let blind_writes_per_mille = if self.plan.workload == Workload::Overwrites { 300 } else { 50 };
+        if self.plan.data == Data::Keys && !self.items.is_empty() && self.rng.chance(blind_writes_per_mille) {
             // The author may not have seen this key yet, or may have seen its deletion.
             let age = self.rng.below(8) as usize;
             return (self.items.len().saturating_sub(1 + age), Kind::Write);
@@ -69,6 +73,7 @@ impl World {
             Workload::Sessions => (newest, 500, 900),
             Workload::Churn => (pick(&mut self.rng, &live), 50, 450),
             Workload::Directory => (pick(&mut self.rng, &live[..live.len().min(4)]), 300, 20),
+            Workload::Overwrites => (pick(&mut self.rng, &live), 200, 400),
         };
 
         // A removal cancels only the additions that its author has seen, and clients cannot tell which those are.

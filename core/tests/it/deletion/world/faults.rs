@@ -40,6 +40,13 @@ impl World {
     }
 
     pub(super) fn disturb_nodes(&mut self) {
+        if self.plan.has(Fault::Merges) {
+            if self.rng.chance(300) {
+                self.split_or_merge();
+            }
+            return;
+        }
+
         for seat in 0..self.seats.len() {
             let status = self.seats[seat].status;
             if matches!(status, Status::Down { until } if until <= self.operation) {
@@ -95,7 +102,7 @@ impl World {
                 }
             }
             Fault::Join => self.start(self.newcomer()),
-            Fault::Loss | Fault::Reordering | Fault::Partitions | Fault::ClockSkew => {
+            Fault::Loss | Fault::Reordering | Fault::Partitions | Fault::ClockSkew | Fault::Merges => {
                 unreachable!("not a node's fault")
             }
         }
@@ -115,6 +122,10 @@ impl World {
     /// Asks one member to remove the dead nodes and to add the newcomer. The operator repeats that, because the member
     /// may crash before it has told another.
     pub(super) fn operate(&mut self) {
+        if self.plan.has(Fault::Merges) {
+            return self.merge_all();
+        }
+
         let Some(asked) = self.running().find(|seat| *seat != self.newcomer()) else { return };
 
         for seat in 0..self.seats.len() {

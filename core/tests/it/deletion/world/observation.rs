@@ -1,12 +1,28 @@
-//! Compares what a node shows with the history, and records the causes of documented limits.
+//! Compares what a node shows with the history, and reads the inner state on which the documented limits depend.
 
 use rumormill_core::Value;
-use rumormill_core::causality::{Row, WINDOW};
+use rumormill_sim::Cluster;
 
-use super::{ELEMENT_STAMP_US, SET, Status, World};
-use crate::deletion::history::{Origin, Reading};
-use crate::deletion::plan::Data;
-use crate::deletion::process::Sender;
+use super::{ELEMENT_STAMP_US, SET, Seat, Status, World};
+use crate::deletion::history::{Circumstances, Mark, Origin, Reading, Source, Span, Witness};
+use crate::deletion::plan::{Data, Fault};
+use crate::deletion::process::Process;
+use crate::support::wrapped::Wrapped;
+
+/// What the process in `seat` knows of a change.
+fn mark_of(cluster: &Cluster<Wrapped<Process>>, seat: usize, origin: Origin) -> Mark {
+    let member = cluster.node(seat).member();
+    let Some(row) = member.row_of(&cluster.ids()[origin.author], origin.epoch) else { return Mark::Missing };
+    let row = member.replica().causality.rows.get(row);
+
+    if origin.seq <= row.frontier {
+        Mark::InFrontier
+    } else if row.contains(origin.seq) {
+        Mark::BehindGap
+    } else {
+        Mark::Missing
+    }
+}
 
 impl World {
     /// Reads all items on a node. Returns the number of an item in which the node has gone backwards.
@@ -14,39 +30,48 @@ impl World {
         if !matches!(self.seats[seat].status, Status::Running | Status::Leaving) {
             return None;
         }
+
+        let watermark_us = self.member(seat).store().map.watermark().stamp_us;
+        self.watermark_us = self.watermark_us.max(watermark_us);
+
+        // A purge does not change the digest.
         let state = Some(self.member(seat).digest());
-        if self.seats[seat].observed == state {
-            return None;
+        let tombstones = self.member(seat).store().map.tombstones();
+        let has_changed = self.seats[seat].observed != state;
+        if self.plan.has(Fault::Merges) && (has_changed || tombstones < self.seats[seat].tombstones) {
+            self.record_purges_without_former_members(seat);
         }
-        self.seats[seat].observed = state;
+
+        let relapsed_item = if has_changed { self.read_items(seat) } else { None };
+        self.seats[seat] = Seat { observed: state, watermark_us, tombstones, ..self.seats[seat] };
+        relapsed_item
+    }
+
+    fn read_items(&mut self, seat: usize) -> Option<usize> {
+        let circumstances = self.circumstances();
+        let witness = Witness {
+            seat,
+            watermark_us: self.seats[seat].watermark_us,
+            source_after_empty_start: self.source_after_empty_start(seat),
+            mark_of: &|origin| mark_of(&self.cluster, seat, origin),
+        };
 
         let mut relapsed_item = None;
         for number in 0..self.items.len() {
             let stamp_us = self.read(seat, number);
-            let reading = self.items[number].record_reading(seat, stamp_us);
+            let item = &mut self.items[number];
+
+            let reading = item.record_reading(&witness, stamp_us, circumstances);
             if reading == Reading::Backwards {
+                self.findings.push(item.judge(seat, Span::Brief, circumstances));
                 relapsed_item = Some(number);
-            }
-            if reading != Reading::Unchanged {
-                self.record_causes(seat, number, stamp_us);
             }
         }
         relapsed_item
     }
 
-    /// Records how a new reading has reached a node, if that can cause a documented limit.
-    fn record_causes(&mut self, seat: usize, number: usize, stamp_us: Option<u64>) {
-        if let Some(stamp_us) = stamp_us {
-            if self.is_purged_anywhere(number, stamp_us) && self.is_fed_by_dead_process(seat) {
-                self.items[number].record_late_write(stamp_us);
-            }
-            return;
-        }
-
-        let deletion = self.items[number].origin_of_newest_kept();
-        if deletion.is_some_and(|origin| self.is_beyond_window(seat, origin)) {
-            self.items[number].record_deletion_beyond_window();
-        }
+    pub(super) fn circumstances(&self) -> Circumstances {
+        Circumstances { level: self.plan.level, watermark_us: self.watermark_us }
     }
 
     /// The timestamp of the item's value, if the node has one.
@@ -58,32 +83,72 @@ impl World {
         }
     }
 
-    /// A node's copy of the row in which a change was made.
-    pub(super) fn row_of(&self, seat: usize, origin: Origin) -> Option<&Row> {
-        let member = self.member(seat);
-        let row = member.row_of(&self.cluster.ids()[origin.author], origin.epoch)?;
-        Some(member.replica().causality.rows.get(row))
-    }
+    fn source_after_empty_start(&self, seat: usize) -> Option<Source> {
+        if !self.seats[seat].has_started_empty && seat != self.newcomer() {
+            return None;
+        }
 
-    /// Whether a node is missing so many earlier changes of the author that it cannot mark this one.
-    fn is_beyond_window(&self, seat: usize, origin: Origin) -> bool {
-        let frontier = self.row_of(seat, origin).map_or(0, |row| row.frontier);
-        origin.seq > frontier + 1 + WINDOW
-    }
-
-    /// Whether the item is deleted, and some node has purged a tombstone that is at least as new as this write.
-    fn is_purged_anywhere(&self, number: usize, stamp_us: u64) -> bool {
-        let has_purged = |seat| self.member(seat).store().map.watermark().stamp_us >= stamp_us;
-        self.items[number].is_deleted() && self.running().any(has_purged)
-    }
-
-    /// Whether the node has started without data, and its latest message came from a process that has exited.
-    fn is_fed_by_dead_process(&self, seat: usize) -> bool {
-        let has_exited = |sender: Sender| match self.seats[sender.seat].status {
+        let sender = self.cluster.node(seat).latest_sender()?;
+        let has_exited = match self.seats[sender.seat].status {
             Status::Running | Status::Leaving => sender.incarnation < self.member(sender.seat).incarnation(),
             Status::Vacant | Status::Down { .. } | Status::Dead | Status::Left => true,
         };
-        let is_new = self.seats[seat].has_started_empty || seat == self.newcomer();
-        is_new && self.cluster.node(seat).latest_sender().is_some_and(has_exited)
+        Some(if has_exited { Source::DeadProcess } else { Source::LivePeer { seat: sender.seat } })
+    }
+
+    /// Tells each item what is lost with the process in `seat`, which is about to crash.
+    pub(super) fn record_exit(&mut self, seat: usize) {
+        let mark_of = &|origin| mark_of(&self.cluster, seat, origin);
+        let witness =
+            Witness { seat, watermark_us: self.seats[seat].watermark_us, source_after_empty_start: None, mark_of };
+
+        for item in &mut self.items {
+            item.record_exit(&witness);
+        }
+    }
+
+    /// A node does not wait for running nodes that it has removed, or has not met since it started alone.
+    fn record_purges_without_former_members(&mut self, seat: usize) {
+        let outsiders: Vec<usize> = self.running().filter(|other| !self.knows(seat, *other)).collect();
+        let map = &self.cluster.node(seat).member().store().map;
+        let witness = Witness {
+            seat,
+            watermark_us: map.watermark().stamp_us,
+            source_after_empty_start: None,
+            mark_of: &|origin| mark_of(&self.cluster, seat, origin),
+        };
+
+        for outsider in outsiders {
+            for (number, item) in self.items.iter_mut().enumerate().filter(|(_, item)| item.is_deleted()) {
+                let stored_us = map.stamp_us(Value::Int(number as i64));
+                item.record_purges_without(&witness, stored_us, &|origin| mark_of(&self.cluster, outsider, origin));
+            }
+        }
+    }
+
+    /// Called before a member loses its data. If no other member knows the newcomer, they purge without it.
+    pub(super) fn record_loss_of_member(&mut self, seat: usize) {
+        let newcomer = self.newcomer();
+        let is_known_elsewhere =
+            self.running().any(|other| other != seat && other != newcomer && self.knows(other, newcomer));
+
+        if self.knows(seat, newcomer) && !is_known_elsewhere {
+            self.is_newcomer_forgotten = true;
+            for item in &mut self.items {
+                item.record_forgotten_newcomer(newcomer);
+            }
+        }
+    }
+
+    /// Called after each change. The newcomer counts as forgotten until all members know it again.
+    pub(super) fn record_change_while_forgotten(&mut self, number: usize) {
+        let newcomer = self.newcomer();
+        if self.is_newcomer_forgotten && self.running().all(|seat| self.knows(seat, newcomer)) {
+            self.is_newcomer_forgotten = false;
+        }
+
+        if self.is_newcomer_forgotten {
+            self.items[number].record_forgotten_newcomer(newcomer);
+        }
     }
 }

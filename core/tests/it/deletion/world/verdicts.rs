@@ -3,7 +3,8 @@
 use rumormill_sim::State;
 
 use super::{BUSY_INTERVAL_MS, World};
-use crate::deletion::history::{Circumstances, Finding, Item};
+use crate::deletion::history::{Finding, Item, Span};
+use crate::deletion::plan::Tombstones;
 use crate::support::CALM;
 
 /// After the last crash, writes and bad links go on this long, so that the nodes also purge under them.
@@ -13,16 +14,6 @@ const SPREAD_TIMEOUT_MS: u64 = 60_000;
 const SILENCE_TIMEOUT_MS: u64 = 200_000;
 
 impl World {
-    fn circumstances(&self, item: &Item) -> Circumstances {
-        let is_marked =
-            |origin| self.running().any(|seat| self.row_of(seat, origin).is_some_and(|row| row.contains(origin.seq)));
-        Circumstances {
-            level: self.plan.level,
-            forgotten_newcomer: self.forgotten_newcomer,
-            is_marked: item.origin_of_newest_kept().is_some_and(is_marked),
-        }
-    }
-
     /// Keeps the cluster from converging until no node shows a deleted value.
     pub(super) fn write_until_deletions_spread(&mut self) -> Vec<Finding> {
         for elapsed_ms in (0..SPREAD_TIMEOUT_MS).step_by(BUSY_INTERVAL_MS as usize) {
@@ -39,7 +30,7 @@ impl World {
             }
         }
 
-        self.deleted_values().map(|(item, seat)| item.judge_under_load(seat, self.circumstances(item))).collect()
+        self.deleted_values().map(|(item, seat)| item.judge(seat, Span::UntilPause, self.circumstances())).collect()
     }
 
     /// Each item whose deleted value some node shows, with one such node.
@@ -52,20 +43,41 @@ impl World {
         for _ in 0..SILENCE_TIMEOUT_MS / 1_000 {
             self.operate();
             self.run_for_ms(1_000);
-            if self.cluster.is_silent() {
+            if self.cluster.is_silent() && self.is_whole() {
                 break;
             }
         }
 
-        let first = self.running().next().unwrap();
-        let state = State::of(self.member(first));
-        if self.running().any(|seat| State::of(self.member(seat)) != state) {
-            return vec![Finding::Failure(format!("the nodes differ: {}", self.cluster.summary()))];
-        }
-        if self.running().any(|seat| self.member(seat).store().map.tombstones() > 0) {
-            return vec![Finding::Failure(format!("a tombstone stays: {}", self.cluster.summary()))];
+        if let Some(failure) = self.find_failure_of_cluster() {
+            return vec![Finding::Failure(format!("{failure}: {}", self.cluster.summary()))];
         }
 
-        self.items.iter().filter_map(|item| item.judge_at_end(first, self.circumstances(item))).collect()
+        let first = self.running().next().unwrap();
+        let wrong_items = self.items.iter().filter(|item| !item.is_right_on(first));
+        wrong_items.map(|item| item.judge(first, Span::Permanent, self.circumstances())).collect()
+    }
+
+    fn find_failure_of_cluster(&mut self) -> Option<&'static str> {
+        let is_silent = self.cluster.is_silent();
+        let members = || self.running().map(|seat| self.member(seat));
+        let state = State::of(members().next().unwrap());
+
+        if members().any(|member| State::of(member) != state) {
+            Some("the nodes differ")
+        } else if !self.is_whole() {
+            Some("a running node is not a member")
+        } else if members().any(|member| member.store().map.tombstones() > member.store().map.kept_tombstones()) {
+            Some("a tombstone stays")
+        } else if self.plan.tombstones == Tombstones::AllKept && self.watermark_us > 0 {
+            Some("a tombstone is purged although there is space to keep it")
+        } else if !is_silent {
+            Some("the cluster does not fall silent")
+        } else {
+            None
+        }
+    }
+
+    fn is_whole(&self) -> bool {
+        self.running().all(|seat| self.running().all(|other| self.knows(seat, other)))
     }
 }

@@ -1,0 +1,250 @@
+//! Recognizes the documented limits by their causes. `docs/internals/level-0.md` lists the cases.
+//!
+//! Every limit needs a purge: some node's watermark must have reached the value that is lost, or the deletion of the
+//! value that returns. A run that has purged nothing therefore has no excuse.
+
+use std::collections::BTreeSet;
+
+use super::{Change, Item, Kind, Mark, Origin, Source, Version, Witness};
+use crate::deletion::plan::Data;
+
+/// The documented cases that the faults of the search can cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::deletion) enum Limit {
+    // A deleted value returns.
+    LateMessageOfDeadProcess,
+    LateMessageOfLivePeer,
+    UnsavedDeletion,
+    PurgeBehindGap,
+    ForgottenNewcomer,
+    StaleFormerMember,
+    WriteOfFormerMember,
+    SlowWriteAfterPurge,
+    DeletedValueBeatsOlderOne,
+
+    // A value is missing.
+    NewerWriteLost,
+    TiedWrites,
+    NewerWriteOnItsWay,
+}
+
+/// How long a wrong result lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::deletion) enum Span {
+    Brief,
+    /// Until the writes of the whole cluster pause.
+    UntilPause,
+    Permanent,
+}
+
+impl Limit {
+    /// The longest that the manual allows.
+    pub(super) fn span(self) -> Span {
+        match self {
+            Self::PurgeBehindGap | Self::NewerWriteOnItsWay => Span::Brief,
+            Self::LateMessageOfLivePeer | Self::UnsavedDeletion | Self::StaleFormerMember => Span::UntilPause,
+            Self::LateMessageOfDeadProcess
+            | Self::ForgottenNewcomer
+            | Self::WriteOfFormerMember
+            | Self::SlowWriteAfterPurge
+            | Self::DeletedValueBeatsOlderOne
+            | Self::NewerWriteLost
+            | Self::TiedWrites => Span::Permanent,
+        }
+    }
+
+    fn exists_at(self, level: u8) -> bool {
+        match self {
+            Self::SlowWriteAfterPurge | Self::NewerWriteOnItsWay => true,
+            // Only level 2 has the holes that prevent it.
+            Self::NewerWriteLost => level < 2,
+            _ => level == 0,
+        }
+    }
+}
+
+/// What the limits depend on, apart from the history of the item.
+#[derive(Clone, Copy)]
+pub(in crate::deletion) struct Circumstances {
+    pub(in crate::deletion) level: u8,
+    /// The highest watermark that any process has had; 0 while nothing is purged.
+    pub(in crate::deletion) watermark_us: u64,
+}
+
+impl Circumstances {
+    fn has_purged(self, version: Version) -> bool {
+        self.watermark_us >= version.stamp_us
+    }
+}
+
+impl Item {
+    /// Records how `value` has reached a process, if that lets it escape a deletion.
+    pub(super) fn record_arrival(&mut self, witness: &Witness<'_>, value: Version, circumstances: Circumstances) {
+        if !self.has_deletion_of(value) {
+            return;
+        }
+
+        let causes = [
+            self.find_late_message(witness, value, circumstances),
+            self.follows_purge_behind_gap(witness, value).then_some(Limit::PurgeBehindGap),
+            self.is_slow_write_after_purge(witness, value).then_some(Limit::SlowWriteAfterPurge),
+            self.beats_older_value(witness, value).then_some(Limit::DeletedValueBeatsOlderOne),
+        ];
+        for write in self.changes.iter_mut().filter(|change| change.version == value) {
+            write.causes.extend(causes.iter().flatten());
+        }
+    }
+
+    /// A process that has started without data knows nothing of the deletions that its peers no longer send. Once it has
+    /// learned the watermark, it must recognize their values.
+    fn find_late_message(&self, witness: &Witness<'_>, value: Version, circumstances: Circumstances) -> Option<Limit> {
+        let source = witness.source_after_empty_start?;
+        let is_not_awaited =
+            |deletion: &Change| deletion.lost_by.contains(&witness.seat) || circumstances.has_purged(deletion.version);
+        if witness.watermark_us >= value.stamp_us || !self.deletions_of(value).any(is_not_awaited) {
+            return None;
+        }
+
+        match source {
+            Source::DeadProcess => Some(Limit::LateMessageOfDeadProcess),
+            Source::LivePeer { seat } => {
+                let is_late = self.shown[seat].stamp_us != Some(value.stamp_us);
+                is_late.then_some(Limit::LateMessageOfLivePeer)
+            }
+        }
+    }
+
+    /// Whether the process has shown a deletion of `value`, and purged it while an earlier change of its author was
+    /// missing.
+    fn follows_purge_behind_gap(&self, witness: &Witness<'_>, value: Version) -> bool {
+        self.deletions_of(value).any(|deletion| {
+            self.shown[witness.seat].newest >= Some(deletion.version)
+                && witness.watermark_us >= deletion.version.stamp_us
+                && (witness.mark_of)(deletion.origin) != Mark::InFrontier
+        })
+    }
+
+    /// Whether `value` was written after a deletion with a newer timestamp, and arrives after its purge.
+    fn is_slow_write_after_purge(&self, witness: &Witness<'_>, value: Version) -> bool {
+        // Several writes can have this timestamp, so the search starts with the latest.
+        let mut earlier =
+            self.changes.iter().rev().map(|change| change.version).skip_while(|version| *version != value);
+        earlier.any(|version| {
+            version.kind == Kind::Deletion && version > value && witness.watermark_us >= version.stamp_us
+        })
+    }
+
+    /// Whether `value` replaces an older one that was written after the deletion, or has returned as a former member's.
+    /// A key with an older value shows no sign of the purge, so a late copy counts as new.
+    fn beats_older_value(&self, witness: &Witness<'_>, value: Version) -> bool {
+        let Some(replaced) = self.shown[witness.seat].stamp_us.map(Version::of_write) else { return false };
+        if replaced > value || witness.watermark_us < value.stamp_us {
+            return false;
+        }
+
+        let since_value = self.changes.iter().map(|change| change.version).skip_while(|version| *version != value);
+        let mut since_deletion = since_value.skip_while(|version| version.kind != Kind::Deletion || *version < value);
+        let has_returned =
+            |write: &Change| write.version == replaced && write.causes.contains(&Limit::WriteOfFormerMember);
+        since_deletion.any(|version| version == replaced) || self.writes().any(has_returned)
+    }
+
+    /// Records which changes an exiting process had marked, and which values it had replaced by newer ones.
+    pub(super) fn record_lost_changes(&mut self, witness: &Witness<'_>) {
+        let newest = self.shown[witness.seat].newest;
+
+        for position in 0..self.changes.len() {
+            let change = &self.changes[position];
+            if !witness.has_marked(change) {
+                continue;
+            }
+
+            // A write that is far beyond a gap is shown without being marked.
+            let is_here = |successor: &Change| {
+                witness.has_marked(successor)
+                    || (successor.version > change.version && newest == Some(successor.version))
+            };
+            let is_replaced = change.version.kind == Kind::Write && self.successors(change).any(is_here);
+
+            let change = &mut self.changes[position];
+            change.lost_by.insert(witness.seat);
+            change.causes.extend(is_replaced.then_some(Limit::NewerWriteLost));
+        }
+    }
+
+    /// Records that the members may purge without the newcomer's writes so far.
+    pub(in crate::deletion) fn record_forgotten_newcomer(&mut self, newcomer: usize) {
+        for change in self.changes.iter_mut().filter(|change| change.origin.author == newcomer) {
+            change.causes.insert(Limit::ForgottenNewcomer);
+        }
+    }
+
+    /// Records the deletions that a process has purged, although a running node that is not among its members has not
+    /// received them. `stored_us` is the timestamp of the value or tombstone that the process has.
+    pub(in crate::deletion) fn record_purges_without(
+        &mut self,
+        witness: &Witness<'_>,
+        stored_us: Option<u64>,
+        outsider_mark_of: &dyn Fn(Origin) -> Mark,
+    ) {
+        // A purge behind a gap clears the mark.
+        let has_had =
+            |change: &Change| witness.has_marked(change) || self.shown[witness.seat].newest == Some(change.version);
+        let is_purged_early = |change: &&Change| {
+            change.version.kind == Kind::Deletion
+                && stored_us < Some(change.version.stamp_us)
+                && has_had(change)
+                && outsider_mark_of(change.origin) == Mark::Missing
+        };
+        let Some(deletion) = self.changes.iter().filter(is_purged_early).map(|change| change.version).max() else {
+            return;
+        };
+
+        for change in self.changes.iter_mut().filter(|change| change.version < deletion) {
+            // The process deletes a value again if it has applied it before.
+            let limit = if witness.has_marked(change) { Limit::StaleFormerMember } else { Limit::WriteOfFormerMember };
+            change.causes.insert(limit);
+        }
+    }
+
+    /// The limits by which the process in `seat` can show `value` in spite of a newer change.
+    pub(super) fn causes_of_return(
+        &self,
+        seat: usize,
+        value: Version,
+        circumstances: Circumstances,
+    ) -> BTreeSet<Limit> {
+        if !self.deletions_of(value).any(|deletion| circumstances.has_purged(deletion.version)) {
+            return BTreeSet::new();
+        }
+
+        let writes = self.writes().filter(|write| write.version == value);
+        let mut limits: BTreeSet<Limit> = writes.flat_map(|write| write.causes.iter().copied()).collect();
+        limits.remove(&Limit::NewerWriteLost);
+
+        let is_from_old_disk = self.shown_before_restart[seat] > Some(value);
+        limits.extend(is_from_old_disk.then_some(Limit::UnsavedDeletion));
+
+        limits.retain(|limit| limit.exists_at(circumstances.level));
+        limits
+    }
+
+    /// The limits by which `value` can be missing although nobody has deleted it. In each of them, a node has a skip
+    /// for the value, and takes it for deleted because it lies at or below the watermark.
+    pub(super) fn causes_of_loss(&self, value: Version, circumstances: Circumstances) -> BTreeSet<Limit> {
+        if !circumstances.has_purged(value) {
+            return BTreeSet::new();
+        }
+
+        let writes = || self.writes().filter(|write| write.version == value);
+        let has_lost_successor = |write: &Change| {
+            write.causes.contains(&Limit::NewerWriteLost) && self.successors(write).any(|newer| newer.is_orphaned)
+        };
+        let limits = [
+            writes().any(has_lost_successor).then_some(Limit::NewerWriteLost),
+            (self.data == Data::Keys && writes().count() > 1).then_some(Limit::TiedWrites),
+            self.is_overwritten(value).then_some(Limit::NewerWriteOnItsWay),
+        ];
+        limits.into_iter().flatten().filter(|limit| limit.exists_at(circumstances.level)).collect()
+    }
+}
