@@ -13,6 +13,8 @@ CEILINGS = {
     # These tests exhaust a flash or a table on purpose, so any trial may meet the limit once.
     "used up the margin": 1.0,
     "filled their tables": 1.0,
+    # The search that splits and merges clusters lets removed members return on purpose, in a tenth of its cases.
+    "FormerMember": 0.4,
     # Its stores are so small that tombstones fill them in about a fifth of the runs.
     "sim/small-stores": 0.8,
 }
@@ -22,16 +24,16 @@ DEFAULT_CEILING = 0.05
 # of its ceiling, a limit with one case per run then fails fewer than one soak in 3,000.
 MIN_RUNS_MET = 10
 
-# The count is optional. The deletion search prints the first form, and `explore` the second.
-LIMIT_LINE = re.compile(r"Documented limit: (.*?)(?:, (\d+) times|\. Leaves that met it: (\d+))?\.?$", re.MULTILINE)
+# A line is one case, unless `explore` has added its count.
+LIMIT_LINE = re.compile(r"Documented limit: (.*?)(?:\. Leaves that met it: (\d+))?\.?$", re.MULTILINE)
 
 
 def count_cases(output: str) -> Counter[str]:
     """Returns the cases of each limit in the output of a run."""
     cases = Counter[str]()
-    for text, times, leaves in LIMIT_LINE.findall(output):
+    for text, leaves in LIMIT_LINE.findall(output):
         limit = re.sub(r"\b(key|seed|case) \d+", r"\1 N", text)
-        cases[limit] += int(times or leaves or 1)
+        cases[limit] += int(leaves or 1)
     return cases
 
 

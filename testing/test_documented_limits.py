@@ -20,12 +20,13 @@ def failures(runs, trials, cases):
 class DocumentedLimits(unittest.TestCase):
     def test_cases_are_counted_by_limit(self):
         output = (
-            "Documented limit: SlowClock, 3 times\n"
+            "Documented limit: SlowClock in case 7\n"
             "Documented limit: a late write, and a purge. Leaves that met it: 54.\n"
             "test churn ... Documented limit: key 4 is lost\n"
             "Documented limit: key 17 is lost\n"
         )
-        self.assertEqual(count_cases(output), {"SlowClock": 3, "a late write, and a purge": 54, "key N is lost": 2})
+        expected = {"SlowClock in case N": 1, "a late write, and a purge": 54, "key N is lost": 2}
+        self.assertEqual(count_cases(output), expected)
 
     def test_trials_are_seeds_or_leaves(self):
         self.assertEqual(count_trials("Cases: 100..140\nCases: 100..103\n"), 43)

@@ -348,7 +348,7 @@ impl Churn {
             if let (None, Some(Value::Int(old))) = (value, found)
                 && self.forgotten.contains(&self.writers[&old])
             {
-                // See docs/internals/level-0.md#deletion.
+                // See docs/concepts/deletion.md#after-a-purge.
                 println!("Documented limit: a forgotten newcomer has kept key {key} alive");
                 continue;
             }
