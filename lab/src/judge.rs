@@ -117,6 +117,7 @@ fn run_checkers(view: &View<'_>, judgement: &mut Judgement) -> Vec<Diagnostic> {
             if is_unproven && diagnostic.validity == Validity::Invalid {
                 diagnostic.validity = Validity::Unknown;
                 diagnostic.cause = None;
+                diagnostic.mistake = None;
             }
             diagnostics.push(diagnostic);
         }

@@ -583,11 +583,22 @@ pub(crate) fn log_path(logs: &Path, node: usize) -> PathBuf {
     logs.join(format!("n{node}.log"))
 }
 
-/// Describes an exception or panic in a node's log, whether or not the process survived it.
-pub(crate) fn exception(log: &Path) -> Option<String> {
+/// An exception or panic in a node's log.
+pub(crate) struct Exception {
+    pub description: String,
+    /// Whether a correct node can meet it too, such as a timeout during a partition.
+    pub is_expected: bool,
+}
+
+/// Finds an exception or panic in a node's log, whether or not the process survived it. Prefers an unexpected one.
+pub(crate) fn exception(log: &Path) -> Option<Exception> {
     // The windows overlap, so that a traceback on the edge of one is complete in the next.
-    let mut windows = (0..fs::metadata(log).ok()?.len()).step_by(LOG_SEARCH_BYTES as usize / 2);
-    windows.find_map(|from| cause_at(log, from).filter(|cause| cause.is_error)).map(|cause| cause.describe())
+    let windows = (0..fs::metadata(log).ok()?.len()).step_by(LOG_SEARCH_BYTES as usize / 2);
+    let mut errors = windows.filter_map(|from| cause_at(log, from)).filter(|cause| cause.is_error).peekable();
+
+    let first = errors.peek()?.clone();
+    let cause = errors.find(|cause| !cause.is_expected()).unwrap_or(first);
+    Some(Exception { description: cause.describe(), is_expected: cause.is_expected() })
 }
 
 /// Searches up to [`LOG_SEARCH_BYTES`] bytes of a log, starting at the offset `from`.

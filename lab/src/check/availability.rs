@@ -12,13 +12,16 @@ use crate::history::Outcome;
 /// Warn if nodes reject more than this fraction of the operations, and more than [`WARN_COUNT`].
 const WARN_FRACTION: f64 = 0.05;
 const WARN_COUNT: usize = 5;
+/// The errors with which a correct node gives up under a partition or a conflict: temporarily unavailable, abort,
+/// precondition failed, and transaction conflict.
+const TRANSIENT_ERRORS: [i64; 4] = [11, 14, 22, 30];
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     if let Some(wanted) = view.settings.availability {
         check_share(view, wanted, &mut found);
-    } else if let Some(symptom) = describe_rejections(view) {
-        found.warn("rejections", symptom);
+    } else {
+        check_rejections(view, &mut found);
     }
     hanging::check(view, &mut found);
     found
@@ -45,8 +48,8 @@ fn check_share(view: &View<'_>, wanted: f64, found: &mut Found) {
     }
 }
 
-/// Returns a warning if nodes rejected many operations. Operations on a node that is down do not count.
-fn describe_rejections(view: &View<'_>) -> Option<String> {
+/// Warns if nodes rejected many operations. Operations on a node that is down do not count.
+fn check_rejections(view: &View<'_>, found: &mut Found) {
     let mut all = 0;
     let mut refusals: BTreeMap<(i64, &str), usize> = BTreeMap::new();
     for op in view.history.counted() {
@@ -60,20 +63,29 @@ fn describe_rejections(view: &View<'_>) -> Option<String> {
         }
     }
 
+    let is_many = |count: usize| count > WARN_COUNT && count as f64 > WARN_FRACTION * all as f64;
     let count: usize = refusals.values().sum();
-    let (&(code, text), max) = refusals.iter().max_by_key(|(_, count)| **count)?;
-    if count <= WARN_COUNT || count as f64 <= WARN_FRACTION * all as f64 {
-        return None;
+    let Some((&(code, text), max)) = refusals.iter().max_by_key(|(_, count)| **count) else { return };
+    if !is_many(count) {
+        return;
     }
 
     let which = if *max == count { "with" } else { "most of them with" };
-    Some(format!("Nodes rejected {count} of {all} operations, {which} error {code}: \"{text}\"."))
+    let symptom = format!("Nodes rejected {count} of {all} operations, {which} error {code}: \"{text}\".");
+    let warning = found.warn("rejections", symptom);
+
+    refusals.retain(|(code, _), _| !TRANSIENT_ERRORS.contains(code));
+    if is_many(refusals.values().sum())
+        && let Some(((code, _), _)) = refusals.iter().max_by_key(|(_, count)| **count)
+    {
+        warning.wrong_results(format!("the nodes rejected valid requests with error {code}"));
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::check::testing::Run;
-    use crate::history::Call;
+    use crate::history::{Call, Outcome};
     use crate::judgement::Validity;
     use crate::settings::Workload;
 
@@ -109,5 +121,20 @@ mod tests {
     #[test]
     fn below_the_target_is_invalid() {
         half(Some(0.51)).finds("availability", Validity::Invalid, &["1 of 2", "50.00 %", "51.00 %"]);
+    }
+
+    #[test]
+    fn rejections_are_a_mistake_unless_a_conflict_or_a_partition_can_cause_their_error() {
+        let clause = |code| {
+            let mut run = half(None);
+            for at in 300..306 {
+                run.op(0, at, at + 1, Call::Read, Outcome::Fail { code, text: String::new() });
+            }
+            run.clause("availability")
+        };
+
+        assert_eq!(clause(11), None);
+        assert_eq!(clause(22), None);
+        assert_eq!(clause(20).unwrap(), "the nodes rejected valid requests with error 20");
     }
 }

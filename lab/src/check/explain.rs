@@ -142,6 +142,11 @@ impl View<'_> {
         op.timed_out(self.settings.timeout_us)
     }
 
+    /// Whether the network dropped a message during an operation, so that its node may have been waiting for a peer.
+    pub(super) fn may_wait_for_peer(&self, op: &Op) -> bool {
+        self.trace.dropped(op.invoked_us..=op.completed_us).next().is_some()
+    }
+
     /// The `topology` request that a complaint is about: the node has answered it wrongly, or not before it exited or
     /// the time ran out.
     fn failed_topology(&self, complaint: &Complaint) -> Option<usize> {

@@ -33,14 +33,17 @@ pub(crate) fn common(view: &View<'_>, is_read: impl Fn(&Call) -> bool, found: &m
         let hint = view.recovery_hint();
         let list = examples(view.trace.diverged.iter().cloned());
         let message = format!("In the end {n} had a different state from the first{hint}: {list}.");
-        found.note("different-memory", view.final_validity(), message);
+        found
+            .note("different-memory", view.final_validity(), message)
+            .wrong_results("the nodes ended in different states");
     }
 
     let is_any_answered = view.closing().any(|op| is_read(&op.call) && op.answer().is_some());
     if let Some(failure) = silent_nodes(view, is_read) {
         found.diagnostics.push(failure);
     } else if !is_any_answered {
-        found.unknown("no-final-read", "No final read was answered, so the final state is unknown.".to_owned());
+        let symptom = "No final read was answered, so the final state is unknown.".to_owned();
+        found.unknown("no-final-read", symptom).wrong_results("no final read was answered");
     }
 }
 

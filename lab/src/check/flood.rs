@@ -75,6 +75,7 @@ impl Flood {
         let diagnostic = if is_harmful && !has_exit {
             found.note(Diagnostic::FLOOD, Validity::Invalid, symptom)
         } else {
+            // Correct solutions with short retry intervals cause a harmless flood. A loop has its own finding.
             found.warn(Diagnostic::FLOOD, symptom)
         };
         diagnostic.is_irreversible = true;

@@ -34,6 +34,11 @@ impl Handler<'_> {
     fn hangs(&self) -> bool {
         self.silent_for_us() >= HANG_US && self.unanswered.len() > 1 && self.unanswered[0].phase == Phase::Main
     }
+
+    /// Whether a partition can explain each of the timeouts.
+    fn may_wait_for_peer(&self, view: &View<'_>) -> bool {
+        self.unanswered.iter().all(|op| view.may_wait_for_peer(op))
+    }
 }
 
 pub(super) fn check(view: &View<'_>, found: &mut Found) {
@@ -43,9 +48,9 @@ pub(super) fn check(view: &View<'_>, found: &mut Found) {
     }
 
     let hanging = handlers(view).into_iter().filter(|(_, handler)| handler.hangs());
-    let Some(((node, kind), handler)) = hanging.min_by_key(|(_, handler)| handler.unanswered[0].invoked_us) else {
-        return;
-    };
+    let clearest =
+        hanging.min_by_key(|(_, handler)| (handler.may_wait_for_peer(view), handler.unanswered[0].invoked_us));
+    let Some(((node, kind), handler)) = clearest else { return };
 
     let first = handler.unanswered[0];
     let symptom = format!(
@@ -61,6 +66,10 @@ pub(super) fn check(view: &View<'_>, found: &mut Found) {
     } else {
         found.warn(Diagnostic::HANGING_HANDLER, symptom)
     };
+
+    if !handler.may_wait_for_peer(view) {
+        diagnostic.wrong_results(format!("{} stopped answering `{kind}`", view.node(node)));
+    }
 
     let mut explanation = view.explain_failure(first);
     if let Some(answered) = handler.last_answered {
@@ -90,7 +99,7 @@ mod tests {
     use crate::history::Call;
     use crate::judgement::Validity;
     use crate::settings::{FaultKind, Workload};
-    use crate::trace::FaultChange;
+    use crate::trace::{End, FaultChange};
 
     /// n1 answers one `broadcast` and every `read`. Its other broadcasts time out after 5 s each.
     fn run_with_timeouts_at(times_ms: &[u64]) -> Run {
@@ -137,5 +146,18 @@ mod tests {
 
         run.settings.faults.kinds.push(FaultKind::Pause);
         run.is_silent("availability");
+    }
+
+    #[test]
+    fn a_hang_under_a_partition_is_a_mistake_unless_a_message_was_dropped_during_each_request() {
+        let mut run = run_with_timeouts_at(&[1_000, 6_002]);
+        run.settings.faults.kinds = vec![FaultKind::Partition];
+        run.fault(500, FaultChange::Partition { cuts: 2 });
+
+        run.send(1_001, (1, 0), r#"{"message":8}"#, End::Cut);
+        assert_eq!(run.clause("availability").unwrap(), "n1 stopped answering `broadcast`");
+
+        run.send(6_003, (1, 0), r#"{"message":9}"#, End::Cut);
+        assert_eq!(run.clause("availability"), None);
     }
 }

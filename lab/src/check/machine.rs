@@ -19,9 +19,7 @@ const STALL_US: Micros = SECOND;
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let late = view.trace.lateness;
-    // Many short delays count too, if they add up to a tenth of the run.
-    let was_late = late.worst_us >= WARN_DELAY_US || late.sum_us >= STALL_US.max(view.trace.end_us / 10);
-    if was_late && Flood::of(view.settings, view.history, view.trace).is_none() {
+    if was_late(view.trace) && Flood::of(view.settings, view.history, view.trace).is_none() {
         let symptom = format!(
             "The machine was overloaded or suspended: the lab itself ran up to {:.0} ms late ({}; {:.1} s in total). \
              This, and not the nodes, may have caused slow replies and timeouts.",
@@ -33,6 +31,13 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         warning.maelstrom = Maelstrom::Unrelated;
     }
     found
+}
+
+/// Whether the lab ran so late that it may have caused slow replies and timeouts.
+pub(super) fn was_late(trace: &Trace) -> bool {
+    let late = trace.lateness;
+    // Many short delays count too, if they add up to a tenth of the run.
+    late.worst_us >= WARN_DELAY_US || late.sum_us >= STALL_US.max(trace.end_us / 10)
 }
 
 /// Whether the machine stalled for so long that timing findings prove nothing.

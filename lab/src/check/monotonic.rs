@@ -25,6 +25,7 @@ pub(crate) fn findings(broken: Vec<Example>) -> Found {
         let what = count(broken.len(), "read");
         found
             .invalid("regression", format!("{what} returned less than an earlier read from the same process"))
+            .wrong_results(format!("{what} returned less than an earlier read from the same node"))
             .examples(broken);
     }
     found

@@ -37,7 +37,8 @@ impl Phantoms {
             (self.early, "before its write was invoked"),
         ] {
             if !list.is_empty() {
-                found.invalid(what, format!("{} a value {what}", shows(&list))).examples(list);
+                let symptom = format!("{} a value {what}", shows(&list));
+                found.invalid(what, symptom.clone()).wrong_results(symptom).examples(list);
             }
         }
         found

@@ -35,11 +35,16 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         let diagnostic = if what == Misdeed::NoInit && no_node_started(view, &complaints) {
             found.unknown(rule, format!("No node came up. {message}"))
         } else if what == Misdeed::TooEarly {
+            // The protocol allows it, and most solutions with a timer do it.
             found.warn(rule, message)
         } else if what.fails_maelstrom() || (spoils_a_reply && never_succeeds()) {
             found.invalid(rule, message)
         } else {
-            found.lab_only(rule, message)
+            found.lab_only(rule, message).wrong_traffic(format!(
+                "{} {}",
+                view.node(complaints[0].node),
+                deed(complaints[0])
+            ))
         };
         if let Some(first) = view.trace.complaints.iter().position(|complaint| complaint.what == what) {
             diagnostic.explain(view.explain_violation(first));
@@ -99,6 +104,11 @@ fn summarize(view: &View<'_>, what: Misdeed, complaint: &Complaint) -> String {
     let reason = complaint.detail.split('{').next().unwrap_or_default().trim_end_matches([':', ' ']);
     let colon = if reason.is_empty() { "" } else { ": " };
     format!("{} {}{colon}{reason}. {}", view.node(complaint.node), violation(what), consequence(what))
+}
+
+/// What the node did, for a complaint whose kind may not describe it.
+fn deed(complaint: &Complaint) -> &'static str {
+    if complaint.is_rejection() { "rejected a request of the lab" } else { violation(complaint.what) }
 }
 
 /// What the node did.

@@ -162,6 +162,17 @@ impl Run {
         all.into_iter().find(|found| found.checker == checker).unwrap()
     }
 
+    /// The clause with which one checker qualifies a pass. `None` if its findings, of which it must have some, prove no
+    /// mistake.
+    #[track_caller]
+    pub(crate) fn clause(&self, checker: &str) -> Option<String> {
+        let mut all = diagnose(&View::new(&self.settings, &self.history, &self.trace)).diagnostics;
+        all.retain(|found| found.checker == checker);
+
+        assert!(!all.is_empty(), "{checker} should have a finding");
+        all.into_iter().find_map(|found| Some(found.mistake?.clause))
+    }
+
     /// The findings of one checker.
     pub(crate) fn findings(&self, checker: &str) -> Vec<Finding> {
         let findings = self.judge().findings;

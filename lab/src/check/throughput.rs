@@ -3,11 +3,11 @@
 //!
 //! Maelstrom does not check this. A low rate fails no challenge, unless the nodes' own flood has caused it.
 
-use super::Found;
 use super::figures::quantiles;
 use super::flood::Flood;
 use super::view::View;
 use super::words::{millis, seconds};
+use super::{Found, machine};
 use crate::diagnostic::{Evidence, Maelstrom};
 use crate::history::Phase;
 
@@ -96,14 +96,26 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     if low.only_warns() && (is_lab_late || are_replies_prompt) {
         low.maelstrom = Maelstrom::Unrelated;
     }
+
+    // A correct node may be slow, and may wait for its peers during a partition.
+    if settings.throughput.is_some() {
+        low.wrong_traffic("the nodes were too slow for the required rate");
+    } else if !machine::was_late(trace)
+        && let Some(ignored) = main.iter().find(|op| view.timed_out(op) && !view.may_wait_for_peer(op))
+    {
+        let kind = settings.workload.request(&ignored.call);
+        low.wrong_results(format!("{} left a `{kind}` unanswered", view.node(ignored.node)));
+    }
     found
 }
 
 #[cfg(test)]
 mod tests {
     use crate::check::testing::Run;
+    use crate::history::Call;
     use crate::judgement::Validity;
     use crate::settings::{SECOND, Workload};
+    use crate::trace::End;
 
     /// A run with `count` operations in ten seconds, at a requested rate of 20 per second.
     fn run(count: u64) -> Run {
@@ -164,5 +176,23 @@ mod tests {
 
         run.settings.throughput = Some(0.7);
         run.is_silent("throughput");
+    }
+
+    #[test]
+    fn a_low_rate_is_a_mistake_only_with_a_timeout_that_nothing_explains() {
+        let with_timeout = || {
+            let mut run = run(100);
+            run.info(0, 2_000, Call::Read);
+            run
+        };
+        let mut partitioned = with_timeout();
+        partitioned.send(2_001, (0, 1), "{}", End::Cut);
+        let mut overloaded = with_timeout();
+        overloaded.trace.lateness.worst_us = SECOND / 2;
+
+        assert_eq!(run(100).clause("throughput"), None);
+        assert_eq!(with_timeout().clause("throughput").unwrap(), "n0 left a `read` unanswered");
+        assert_eq!(partitioned.clause("throughput"), None);
+        assert_eq!(overloaded.clause("throughput"), None);
     }
 }

@@ -25,10 +25,10 @@ use crate::check::{cannot_pass, is_overwhelmed};
 use crate::diagnostic::Diagnostic;
 use crate::fault::parse_schedule;
 use crate::judge::has_irreversible_failure;
-use crate::judgement::Validity;
+use crate::judgement::{Finding, Validity};
 use crate::process::Go;
 use crate::report::text::{plural, printable, wrap};
-use crate::report::{BUILT_IN, CHALLENGES, Challenge, Reservation, brief, passed};
+use crate::report::{BUILT_IN, CHALLENGES, Challenge, Report, Reservation, Severity, brief, explanation, passed};
 use crate::settings::{MAELSTROM_RECOVERY_US, Micros, SECOND, Settings, Topology};
 use crate::trace::Misdeed;
 
@@ -105,8 +105,10 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         }
     }
 
-    let notes = screen.notes.iter().flat_map(|note| wrap(&note.text, width().into()));
-    let notes: String = notes.map(|line| line + "\n").collect();
+    // The most serious finding comes last, beside the line that names it.
+    let named = screen.reservation.as_ref().map(|reservation| reservation.diagnostic.rule);
+    screen.notes.sort_by_key(|note| (note.severity, Some(note.rule) == named));
+    let notes: String = screen.notes.iter().flat_map(|note| &note.lines).flat_map(|line| [line, "\n"]).collect();
     let verdict = passed(screen.reservation.as_ref());
     print(&format!("\n{notes}{}\n{}Gossip Glomers {id}: {verdict}\n", screen.files, screen.built_in))?;
     Ok(End::Valid)
@@ -249,16 +251,18 @@ impl Runner<'_> {
 struct Note {
     checker: &'static str,
     rule: &'static str,
-    text: String,
+    /// `None` if the finding proves no mistake.
+    severity: Option<Severity>,
+    lines: Vec<String>,
 }
 
 /// The output of a challenge.
 #[derive(Default)]
 struct Screen {
     printed_rows: usize,
-    /// The first warning of each checker and rule in the runs so far. They are printed only if all runs pass.
+    /// The worst warning of each checker and rule in the runs so far. They are printed only if all runs pass.
     notes: Vec<Note>,
-    /// The most serious of these that is about the nodes. The last line names it.
+    /// The most serious of these that proves a mistake. The last line names it.
     reservation: Option<Reservation>,
     /// The paths for the one report that is then named: that of the run with the reservation, or else of the first run
     /// with a warning, or else of the last run.
@@ -285,13 +289,13 @@ impl Screen {
             self.print(&format!("With {schedule}: ok, {}\n", part.figures(&report)))?;
 
             let reservation = report.reservation();
-            let severity = |reservation: &Option<Reservation>| reservation.as_ref().map(Reservation::severity);
+            let severity = |reservation: &Option<Reservation>| reservation.as_ref().map(|worst| worst.severity);
             if self.notes.is_empty() || severity(&reservation) > severity(&self.reservation) {
                 self.reservation = reservation;
                 self.files = files;
             }
             for diagnostic in report.diagnostics.iter().filter(|diagnostic| !diagnostic.follows) {
-                self.add_note(diagnostic);
+                self.add_note(&report, diagnostic);
             }
             return Ok(End::Valid);
         }
@@ -310,16 +314,28 @@ impl Screen {
         Ok(lead.validity.into())
     }
 
-    fn add_note(&mut self, diagnostic: &Diagnostic) {
+    fn add_note(&mut self, report: &Report<'_>, diagnostic: &Diagnostic) {
         let text = match diagnostic.validity {
             Validity::Valid if diagnostic.is_warning => format!("Warning: {}", printable(&diagnostic.scoped())),
             Validity::Valid => return,
-            Validity::Unknown | Validity::Invalid => Challenge::lab_only_line(&diagnostic.finding()),
+            Validity::Unknown | Validity::Invalid => {
+                Challenge::lab_only_line(&Finding { message: diagnostic.details.clone(), ..diagnostic.finding() })
+            }
         };
 
-        let is_known = self.notes.iter().any(|note| note.checker == diagnostic.checker && note.rule == diagnostic.rule);
-        if !is_known {
-            self.notes.push(Note { checker: diagnostic.checker, rule: diagnostic.rule, text });
+        let Diagnostic { checker, rule, .. } = *diagnostic;
+        let severity = Reservation::of(diagnostic).map(|reservation| reservation.severity);
+        let is_alike = |note: &Note| note.checker == checker && note.rule == rule;
+        if self.notes.iter().any(|note| is_alike(note) && note.severity >= severity) {
+            return;
         }
+
+        let width = usize::from(width());
+        let mut lines = wrap(&text, width);
+        if severity.is_some() {
+            lines.extend(explanation(report, diagnostic, width));
+        }
+        self.notes.retain(|note| !is_alike(note));
+        self.notes.push(Note { checker, rule, severity, lines });
     }
 }

@@ -10,7 +10,7 @@ use super::candidate::{Selection, select};
 use super::output::{link_latest, new_folder, print, width};
 use super::test::Tested;
 use super::{End, interrupt, parse, sweep, test, this_command, units};
-use crate::process::{Go, exception};
+use crate::process::{Exception, Go, exception};
 use crate::report::text::{printable, wrap};
 use crate::settings::Settings;
 use crate::studies::experiments::{Answer, Driver, broadcast, counter, fanout, kv};
@@ -182,7 +182,10 @@ fn run_with_processes(
         if trace.is_cut_short { Err(INTERRUPTED.to_owned()) } else { Ok((settings, history, trace)) }
     })?;
 
-    let exception = |node| Some(format!("n{node} logged an exception: {}.", exception(&test::log(&folder, node))?));
+    let exception = |node| {
+        let Exception { description, .. } = exception(&test::log(&folder, node))?;
+        Some(format!("n{node} logged an exception: {description}."))
+    };
     answer.warnings.extend((0..settings.nodes).find_map(exception));
     Ok((answer, folder))
 }

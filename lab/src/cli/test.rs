@@ -24,7 +24,7 @@ use crate::diagnostic::{Diagnosis, Diagnostic};
 use crate::history::History;
 use crate::judge;
 use crate::judgement::{Finding, Validity};
-use crate::process::{self, Go, Output, Program};
+use crate::process::{self, Exception, Go, Output, Program};
 use crate::recording::{self, Event, Request};
 use crate::report::{self, CHALLENGES, Challenge, Report, Run};
 use crate::settings::{FaultPlan, MAELSTROM_RECOVERY_US, Planned, Settings};
@@ -206,7 +206,7 @@ fn test_each(
             shrink_failure(options, &tested, stop)?;
             let challenges = match options.seeds {
                 1 => tested.report("", None).challenges(),
-                _ => report::challenges(&tested.run("")),
+                _ => tested.report("", None).challenges_with_reasons(),
             };
             print(&challenges)?;
 
@@ -297,7 +297,8 @@ pub(super) fn test_while(
 
     let mut diagnosis = judge::diagnose(&View::new(&settings, &history, &trace));
     let exceptions = (0..settings.seats()).filter_map(|node| Some((node, process::exception(&log(&folder, node))?)));
-    let exceptions: Vec<(usize, String)> = exceptions.collect();
+    let mut exceptions: Vec<(usize, Exception)> = exceptions.collect();
+    exceptions.sort_by_key(|(_, exception)| exception.is_expected);
     warn_of(&exceptions, &trace, &mut diagnosis);
     let raised = exceptions.iter().map(|(node, _)| *node).collect();
     Ok(Tested { candidate, settings, history, trace, diagnosis, folder, raised })
@@ -334,10 +335,10 @@ pub(super) fn trial(
 
 /// Adds a warning that quotes the first node's exception, unless the reason for the verdict already quotes it. The
 /// warning does not change the verdict.
-fn warn_of(exceptions: &[(usize, String)], trace: &Trace, diagnosis: &mut Diagnosis) {
-    let Some(((node, exception), others)) = exceptions.split_first() else { return };
+fn warn_of(exceptions: &[(usize, Exception)], trace: &Trace, diagnosis: &mut Diagnosis) {
+    let Some(((node, Exception { description, is_expected }), others)) = exceptions.split_first() else { return };
     let quotes = |worst: &Diagnostic| {
-        worst.evidence.violation().is_some_and(|at| trace.complaints[at].detail.contains(exception))
+        worst.evidence.violation().is_some_and(|at| trace.complaints[at].detail.contains(description))
     };
     if diagnosis.diagnostics.first().is_some_and(quotes) {
         return;
@@ -347,7 +348,10 @@ fn warn_of(exceptions: &[(usize, String)], trace: &Trace, diagnosis: &mut Diagno
         0 => String::new(),
         count => format!(" {} also logged one.", report::text::plural(count, "other node")),
     };
-    diagnosis.warn(Finding::EXCEPTION, format!("n{node} logged an exception: {exception}.{others}"));
+    let warning = diagnosis.warn(Finding::EXCEPTION, format!("n{node} logged an exception: {description}.{others}"));
+    if !is_expected {
+        warning.wrong_results(format!("n{node} logged an exception"));
+    }
 }
 
 /// The log of a node in the results folder of a run.

@@ -21,13 +21,13 @@ pub(crate) struct Diagnosis {
 
 impl Diagnosis {
     /// Adds a warning directly after the failures. It does not change the verdict.
-    pub(crate) fn warn(&mut self, checker: &'static str, symptom: String) {
+    pub(crate) fn warn(&mut self, checker: &'static str, symptom: String) -> &mut Diagnostic {
         let is_failure = |found: &&Diagnostic| found.validity != Validity::Valid && !found.follows;
         let at = self.diagnostics.iter().take_while(is_failure).count();
 
         let warning = Diagnostic { checker, is_warning: true, ..Diagnostic::new(checker, Validity::Valid, symptom) };
         self.judgement.findings.insert(at, warning.finding());
-        self.diagnostics.insert(at, warning);
+        self.diagnostics.insert_mut(at, warning)
     }
 }
 
@@ -40,6 +40,15 @@ pub(crate) enum Maelstrom {
     Ignores,
     /// The warning is about the lab or its machine, and not about the node.
     Unrelated,
+}
+
+/// The wrong behaviour that a finding proves.
+#[derive(Clone, Debug)]
+pub(crate) struct Mistake {
+    /// Names the behaviour in a few words, which continue "passed by Maelstrom's rules, but ".
+    pub clause: String,
+    /// Whether clients notice it. Otherwise it concerns only the form or the amount of messages.
+    pub affects_results: bool,
 }
 
 /// One result of a checker. [`Finding`] documents the fields that the two share.
@@ -61,6 +70,8 @@ pub(crate) struct Diagnostic {
     pub details: String,
     /// A few words for the verdict line, if the node does not yet implement a request.
     pub label: Option<String>,
+    /// Qualifies a pass. `None` for a habit of correct solutions, and for a failure that no pass can have.
+    pub mistake: Option<Mistake>,
     pub evidence: Evidence,
     /// Continues "Likely cause: ", and ends with the remedy. `None` unless the evidence supports it.
     pub cause: Option<String>,
@@ -123,6 +134,7 @@ impl Diagnostic {
             details: symptom.clone(),
             symptom,
             label: None,
+            mistake: None,
             evidence: Evidence::default(),
             cause: None,
         }
@@ -162,6 +174,18 @@ impl Diagnostic {
     pub(crate) fn lab_only(&mut self) -> &mut Self {
         self.is_warning = self.validity != Validity::Valid;
         self.maelstrom = Maelstrom::Ignores;
+        self
+    }
+
+    /// Marks wrong behaviour that clients notice. See [`Mistake::clause`].
+    pub(crate) fn wrong_results(&mut self, clause: impl Into<String>) -> &mut Self {
+        self.mistake = Some(Mistake { clause: clause.into(), affects_results: true });
+        self
+    }
+
+    /// Marks wrong behaviour in the form or the amount of messages. See [`Mistake::clause`].
+    pub(crate) fn wrong_traffic(&mut self, clause: impl Into<String>) -> &mut Self {
+        self.mistake = Some(Mistake { clause: clause.into(), affects_results: false });
         self
     }
 
@@ -220,7 +244,14 @@ impl From<&Finding> for Diagnostic {
     fn from(finding: &Finding) -> Self {
         let Finding { checker, validity, is_warning, follows, .. } = *finding;
         let maelstrom = if finding.is_checked_by_maelstrom() { Maelstrom::Checks } else { Maelstrom::Ignores };
-        Self { checker, is_warning, follows, maelstrom, ..Self::new(checker, validity, finding.message.clone()) }
+        let mut diagnostic =
+            Self { checker, is_warning, follows, maelstrom, ..Self::new(checker, validity, finding.message.clone()) };
+
+        // Nothing shows that such a finding is harmless.
+        if is_warning || validity != Validity::Valid {
+            diagnostic.wrong_results(format!("the checker `{checker}` has a finding"));
+        }
+        diagnostic
     }
 }
 

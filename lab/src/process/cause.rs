@@ -22,6 +22,10 @@ pub(super) struct Cause {
 /// The maximum length of a quoted line, in characters.
 const MAX_QUOTED_CHARS: usize = 240;
 
+/// Parts of the errors that a correct node meets and may log: a request to a peer has timed out, or a service has
+/// refused one. They are compared in lower case.
+const EXPECTED_ERRORS: [&str; 4] = ["timeout", "timed out", "key does not exist", "current value"];
+
 /// Hints for beginners, keyed by a substring of the line.
 const HINTS: [(&str, &str); 9] = [
     (
@@ -47,6 +51,12 @@ impl Cause {
             let last = lines.iter().rev().find(|line| !line.trim().is_empty())?;
             Some(Self { line: quote(last), place: None, is_error: false })
         })
+    }
+
+    /// Whether the network or a service can cause this error in a correct program.
+    pub(super) fn is_expected(&self) -> bool {
+        let line = self.line.to_lowercase();
+        EXPECTED_ERRORS.iter().any(|part| line.contains(part))
     }
 
     /// Describes the cause, with a hint for beginners if there is one.

@@ -43,7 +43,8 @@ impl Stdin {
 
     pub(super) fn send(&self, line: Vec<u8>) {
         if let Some(lines) = &self.lines {
-            // The writer fails only if the process exited, which is detected at the end of its stdout.
+            // The writer thread stops only after a failed write. `self.reader` keeps the pipe open even if the process
+            // has exited, so an exit causes no such failure: it is detected at the end of stdout.
             let _ = lines.send(line);
         }
     }

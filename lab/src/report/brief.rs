@@ -1,7 +1,8 @@
-//! The terminal output of a failed challenge: the symptom, its evidence and its cause.
+//! The terminal output of a challenge about one finding: the symptom, its evidence and its cause.
 
 use super::text::{printable, wrap_at_most};
 use super::{Lead, Report, sequence};
+use crate::diagnostic::Diagnostic;
 
 const MAX_PARAGRAPH_LINES: usize = 4;
 const MAX_CONTEXT_LINES: usize = 2;
@@ -34,4 +35,14 @@ pub(crate) fn brief(report: &Report<'_>, lead: &Lead<'_>, width: usize, height: 
     paragraphs.retain(|lines| !lines.is_empty());
     paragraphs.push(notes);
     paragraphs.join(&String::new())
+}
+
+/// The evidence and the cause of a mistake in a run that passes. Empty if the cause is unknown.
+pub(crate) fn explanation(report: &Report<'_>, mistake: &Diagnostic, width: usize) -> Vec<String> {
+    let Some(cause) = mistake.likely_cause() else { return Vec::new() };
+
+    let evidence = sequence::terminal(report, &mistake.evidence, width, MIN_EVIDENCE_LINES);
+    let cause = wrap_at_most(&printable(&cause), width, MAX_PARAGRAPH_LINES);
+    let paragraphs = [evidence, cause].into_iter().filter(|lines| !lines.is_empty());
+    paragraphs.flat_map(|lines| std::iter::once(String::new()).chain(lines)).collect()
 }

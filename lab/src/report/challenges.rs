@@ -86,8 +86,7 @@ pub(crate) const CHALLENGES: [Challenge; 16] = [
 /// limits, and one for each failed check that only the lab makes. Empty for other runs.
 #[must_use]
 pub fn challenges(run: &Run<'_>) -> String {
-    let lines = results(&Report::of(run), None);
-    if lines.is_empty() { lines } else { lines + &Challenge::lab_only(run) }
+    Report::of(run).challenges_with_reasons()
 }
 
 /// One line for each challenge that the run matches. They do not repeat the diagnostic that is `shown`.
@@ -99,6 +98,12 @@ pub(super) fn results(report: &Report<'_>, shown: Option<&Diagnostic>) -> String
 }
 
 impl Report<'_> {
+    /// See [`challenges`].
+    pub(crate) fn challenges_with_reasons(&self) -> String {
+        let lines = results(self, None);
+        if lines.is_empty() { lines } else { lines + &Challenge::lab_only(self) }
+    }
+
     /// The verdicts of the matching challenges, to follow the terminal summary.
     pub(crate) fn challenges(&self) -> String {
         let lines = results(self, self.lead().subject.as_ref());
@@ -203,7 +208,7 @@ impl Challenge {
         match (self.shortfall(run), run.reservation()) {
             (None, reservation) => passed(reservation.as_ref()),
             (Some(shortfall), None) => format!("valid so far; {shortfall}"),
-            (Some(shortfall), Some(reservation)) => format!("valid so far; {shortfall}. But {}", reservation.clause()),
+            (Some(shortfall), Some(reservation)) => format!("valid so far; {shortfall}. But {}", reservation.clause),
         }
     }
 

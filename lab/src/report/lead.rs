@@ -88,7 +88,9 @@ impl<'a> Report<'a> {
         };
 
         let mut others: Vec<&Diagnostic> = self.diagnostics.iter().collect();
-        others.sort_by_key(|diagnostic| (!self.counts(diagnostic), std::cmp::Reverse(diagnostic.validity)));
+        others.sort_by_key(|diagnostic| {
+            (!self.counts(diagnostic), std::cmp::Reverse(diagnostic.validity), diagnostic.mistake.is_none())
+        });
         if let Some(subject) = &subject
             && let Some(at) = others.iter().position(|diagnostic| subject.is_like(diagnostic))
         {
@@ -134,10 +136,10 @@ impl<'a> Report<'a> {
         Decision { validity, verdict: facts::word(validity).to_owned(), subject }
     }
 
-    /// The first warning with a cause, or else the first warning.
+    /// The first warning, preferably one that proves a mistake, and then one with a cause.
     fn main_warning(&self) -> Option<Diagnostic> {
         let warnings = self.diagnostics.iter().filter(|diagnostic| self.counts(diagnostic) && diagnostic.only_warns());
-        warnings.min_by_key(|diagnostic| diagnostic.cause.is_none()).cloned()
+        warnings.min_by_key(|diagnostic| (diagnostic.mistake.is_none(), diagnostic.cause.is_none())).cloned()
     }
 
     /// The first limit that a run misses, if it has the settings of a challenge and obeys Maelstrom's rules.

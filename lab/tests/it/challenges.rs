@@ -16,6 +16,17 @@ fn a_correct_node_passes_under_partitions() {
 
 #[test]
 #[ignore = "slow; the gate runs it"]
+fn gossip_that_never_ends_is_only_a_warning() {
+    let node = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/nodes/periodic_counter.py");
+
+    let (status, out, err) = lab(&["challenge", "4", "--results", "periodic", "--bin", "python3", "--", "-B", node]);
+
+    assert!(out.contains("Warning: Nodes were still sending"), "{out}{err}");
+    assert!(status == Some(0) && out.ends_with("Gossip Glomers 4: passed\n"), "{out}{err}");
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
 fn the_python_template_passes_the_first_challenge() {
     let _ = std::fs::remove_dir_all(concat!(env!("CARGO_TARGET_TMPDIR"), "/first"));
     lab(&["new", "python", "first"]);

@@ -1,4 +1,5 @@
-//! The last line of the output, and the top of the report, hide nothing that the lab has found.
+//! The last line of the output, and the top of the report, name the worst mistake that the lab has found, and no habit
+//! of a correct solution.
 
 use super::*;
 
@@ -69,5 +70,78 @@ fn nodes_whose_writes_hang_fail_without_faults_and_get_a_warning_under_partition
     fs::write(path("late.schedule"), "9 partition one n0").unwrap();
     let (status, output) = run_with_status("stuck", "test --time-limit 20 --schedule @late.schedule", &source);
     assert_eq!(status, ExitCode::SUCCESS, "{output}");
-    assert_contains(last_line(&output), &["3c: passed by Maelstrom's rules, but", "answered no `broadcast`"]);
+    assert_contains(last_line(&output), &["3c: passed by Maelstrom's rules, but", "stopped answering `broadcast`"]);
+}
+
+/// A correct log, which answers a poll of a key without new messages with an empty list.
+fn log_with_empty_lists() -> String {
+    let handlers = "elif kind == 'send': log = logs.setdefault(body['key'], []); \
+                        more = dict(offset=len(log)); log.append([len(log), body['msg']])
+    elif kind == 'poll': more = dict(msgs={key: logs.get(key, [])[at:] for key, at in body['offsets'].items()})
+    elif kind == 'commit_offsets': commits.update(body['offsets'])
+    elif kind == 'list_committed_offsets': more = dict(offsets={k: commits[k] for k in body['keys'] if k in commits})";
+    flood_with(handlers).replace("seen = []", "logs, commits = {}, {}")
+}
+
+#[test]
+fn empty_lists_in_polls_are_only_a_warning() {
+    let (_, output) = run_with_status("empty", "challenge 5a", &log_with_empty_lists());
+
+    assert_contains(&output, &["Warning: A reply to `poll` has an empty list"]);
+    assert_eq!(last_line(&output), "Gossip Glomers 5a: passed");
+}
+
+#[test]
+fn a_habit_does_not_hide_a_mistake() {
+    let forgetful = log_with_empty_lists().replace("commits.update(body['offsets'])", "pass");
+    let command = "test -w kafka --node-count 1 --rate 40 --time-limit 10";
+
+    let (_, output) = run_with_status("forgetful", command, &forgetful);
+
+    assert!(one_line(&output).starts_with("VALID But: `list_committed_offsets` omitted a key"), "{output}");
+    assert_contains(&output, &["has an empty list"]);
+    assert!(last_line(&output).ends_with("But `list_committed_offsets` omitted a committed offset"), "{output}");
+}
+
+#[test]
+fn gossip_directly_after_init_is_only_a_warning() {
+    let greets = "[send(peer, type='hello') for peer in peers]\n        send(\"seq-kv\"";
+    let source = flood_with("elif kind == 'hello': pass").replace("send(\"seq-kv\"", greets);
+
+    let (_, output) = run_with_status("early", "challenge 3b", &source);
+
+    assert_contains(&one_line(&output), &["started to gossip directly after `init`"]);
+    assert_eq!(last_line(&output), "Gossip Glomers 3b: passed");
+}
+
+#[test]
+fn a_logged_exception_qualifies_a_pass_unless_a_correct_node_can_meet_it() {
+    for (error, verdict) in
+        [("TimeoutError", "passed"), ("KeyError", "passed by Maelstrom's rules, but n0 logged an exception")]
+    {
+        let logs =
+            format!("import traceback\ntry: raise {error}()\nexcept Exception: traceback.print_exc()\nseen = []");
+
+        let (_, output) = run_with_status("logs", "challenge 3a", &FLOOD.replace("seen = []", &logs));
+
+        assert_contains(&one_line(&output), &[&format!("Warning: n0 logged an exception: {error}")]);
+        assert_eq!(last_line(&output), format!("Gossip Glomers 3a: {verdict}"));
+    }
+}
+
+#[test]
+fn a_qualified_pass_shows_its_cause_with_the_messages() {
+    // Each request of a client moves the first two values on to the next node, although all nodes have them.
+    let forwards = "    if kind == 'again' or kind == 'broadcast' and body['message'] < 2: due.append(body['message'])
+    while due and 'msg_id' in body: send(f'n{(int(me[1]) + 1) % 5}', type='again', message=due.pop())
+    if \"msg_id\" in body:";
+    let source = flood_with("elif kind == 'again': pass")
+        .replace("seen = []", "seen, due = [], []")
+        .replace("    if \"msg_id\" in body:", forwards);
+
+    let (status, output) = run_with_status("loop", "challenge 3b", &source);
+
+    assert_eq!(status, ExitCode::SUCCESS, "{output}");
+    assert_contains(&one_line(&output), &[" again ", "Likely cause: an endless forwarding loop"]);
+    assert!(last_line(&output).ends_with("rules, but the nodes forward values in an endless loop"), "{output}");
 }

@@ -23,7 +23,10 @@ fn compare_totals(view: &View<'_>, found: &mut Found) {
     let totals = view.closing().filter_map(|op| Some((total(op)?.to_string(), op)));
     if let Some(who) = disagreement(view, "", totals) {
         let message = format!("In the end nodes showed different totals{}", view.recovery_hint());
-        found.note("final-total", view.final_validity(), message).examples([who]);
+        found
+            .note("final-total", view.final_validity(), message)
+            .wrong_results("the nodes ended with different totals")
+            .examples([who]);
     }
 }
 

@@ -72,7 +72,8 @@ fn report_impossible_totals(view: &View<'_>, reads: &[Read<'_>], sums: &Sums, fo
     failure.symptom = format!("The final read of {} returned {total}, but {expected}.", view.node(op.node));
 
     if sums_in_maelstrom.allow(total) {
-        failure.lab_only().append(" The total is possible if rejected increments took effect.");
+        failure.lab_only().wrong_results("the counter includes increments that the nodes had rejected");
+        failure.append(" The total is possible if rejected increments took effect.");
     } else {
         let are_all_wrong = wrong.len() == reads.len();
         causes::explain(view, op, sums.certain - total, are_all_wrong, failure);
@@ -96,6 +97,7 @@ fn check_main_totals(view: &View<'_>, reads: &[Read<'_>], found: &mut Found) {
         let n = count(wrong.len(), "read");
         found
             .lab_only("total-out-of-range", format!("{n} showed a total outside the range of the invoked increments"))
+            .wrong_results(format!("{n} returned an impossible total"))
             .examples(wrong);
     }
 }
@@ -404,5 +406,15 @@ mod tests {
             run.finds("counter", Validity::Invalid, &[]);
             assert_eq!(run.findings("counter")[0].is_checked_by_maelstrom(), is_checked);
         }
+    }
+
+    #[test]
+    fn a_total_with_a_rejected_increment_is_named_as_such() {
+        let mut run = Run::new(Workload::GCounter, 1);
+        run.increment(0, 100, 2);
+        run.fail(0, 200, Call::Increment(3));
+        run.end_total(5);
+
+        assert_eq!(run.clause("counter").unwrap(), "the counter includes increments that the nodes had rejected");
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::records::Records;
 use crate::check::Found;
 use crate::check::words::count;
-use crate::diagnostic::Example;
+use crate::diagnostic::{Diagnostic, Example};
 use crate::history::{Answer, Call, Op};
 use crate::settings::{Micros, SECOND};
 
@@ -26,11 +26,14 @@ pub(super) fn check(records: &Records<'_>, found: &mut Found) {
     check_form(records, found);
 }
 
-fn warn(rule: &'static str, what: &str, list: Vec<Example>, found: &mut Found) {
-    if !list.is_empty() {
-        let n = count(list.len(), "time");
-        found.warn(rule, format!("{what}, {n}")).examples(list);
+/// Returns the warning, if there are any examples.
+fn warn<'a>(rule: &'static str, what: &str, list: Vec<Example>, found: &'a mut Found) -> Option<&'a mut Diagnostic> {
+    if list.is_empty() {
+        return None;
     }
+
+    let n = count(list.len(), "time");
+    Some(found.warn(rule, format!("{what}, {n}")).examples(list))
 }
 
 /// Each key's highest acknowledged offset over time.
@@ -68,8 +71,17 @@ impl Highest {
 /// The commits of one key.
 #[derive(Default)]
 struct Commits {
-    first_acknowledged_us: Option<Micros>,
+    /// When each acknowledged commit completed, and its offset.
+    acknowledged: Vec<(Micros, i64)>,
     offsets: BTreeSet<i64>,
+}
+
+impl Commits {
+    /// The highest offset that every node must know of by this time.
+    fn due_at(&self, at_us: Micros) -> Option<i64> {
+        let due = self.acknowledged.iter().filter(|(completed_us, _)| completed_us + COMMIT_PROPAGATION_US < at_us);
+        due.map(|(_, offset)| *offset).max()
+    }
 }
 
 /// Checks that `list_committed_offsets` returns the committed offsets.
@@ -81,35 +93,57 @@ fn check_committed(records: &Records<'_>, found: &mut Found) {
         for (key, offset) in offsets {
             let known = commits.entry(*key).or_default();
             known.offsets.insert(*offset);
-            if op.answer().is_some() && known.first_acknowledged_us.is_none_or(|first| op.completed_us < first) {
-                known.first_acknowledged_us = Some(op.completed_us);
+            if op.answer().is_some() {
+                known.acknowledged.push((op.completed_us, *offset));
             }
         }
     }
 
     let mut forgotten = Vec::new();
     let mut invented = Vec::new();
+    let mut placeholders = Vec::new();
     for op in ops() {
         let (Call::Committed(keys), Some(Answer::Offsets(listed))) = (&op.call, op.answer()) else { continue };
         let listed: BTreeMap<u64, i64> = listed.iter().copied().collect();
         for key in keys {
             let known = commits.get(key);
-            let committed_us = known.and_then(|known| known.first_acknowledged_us);
-            let must_be_listed = committed_us.is_some_and(|at_us| at_us + COMMIT_PROPAGATION_US < op.invoked_us);
-            match listed.get(key) {
-                None if must_be_listed => {
-                    forgotten.push(Example::of(format!("k{key} by {}", records.place(op)), [op.index]));
+            let Some(offset) = listed.get(key) else {
+                if let Some(due) = known.and_then(|known| known.due_at(op.invoked_us)) {
+                    let text = format!("k{key}, committed at offset {due}, by {}", records.place(op));
+                    forgotten.push(Example::of(text, [op.index]));
                 }
-                Some(offset) if known.is_none_or(|known| !known.offsets.contains(offset)) => {
-                    invented.push(Example::of(format!("k{key} at {offset} by {}", records.place(op)), [op.index]));
-                }
-                Some(_) | None => {}
+                continue;
+            };
+
+            if known.is_none_or(|known| !known.offsets.contains(offset)) {
+                let is_due = known.and_then(|known| known.due_at(op.invoked_us)).is_some();
+                let is_placeholder = !is_due && precedes_all_messages(records, *key, *offset);
+                let list = if is_placeholder { &mut placeholders } else { &mut invented };
+                list.push(Example::of(format!("k{key} at {offset} by {}", records.place(op)), [op.index]));
             }
         }
     }
 
-    warn("forgotten-commit", "`list_committed_offsets` omitted a key that had been committed", forgotten, found);
-    warn("invented-commit", "`list_committed_offsets` showed an offset that was never committed", invented, found);
+    let what = "`list_committed_offsets` omitted a key that had been committed";
+    if let Some(warning) = warn("forgotten-commit", what, forgotten, found) {
+        warning.wrong_results("`list_committed_offsets` omitted a committed offset");
+    }
+
+    // Many correct solutions list a placeholder for a key without a commit. It makes no consumer skip a message.
+    let is_wrong = !invented.is_empty();
+    invented.append(&mut placeholders);
+    let what = "`list_committed_offsets` showed an offset that was never committed";
+    if let Some(warning) = warn("invented-commit", what, invented, found)
+        && is_wrong
+    {
+        warning.wrong_results(what);
+    }
+}
+
+/// Whether an offset is lower than that of every message of a key, such as -1, or 0 in a log that starts at 1.
+fn precedes_all_messages(records: &Records<'_>, key: u64, offset: i64) -> bool {
+    let first = records.logs.get(&key).and_then(|log| log.keys().next());
+    first.map_or(offset <= 0, |first| offset < *first)
 }
 
 /// Checks that a message sent after another was acknowledged gets a higher offset, even from a different client.
@@ -124,7 +158,11 @@ fn check_order(records: &Records<'_>, highest: &Highest, found: &mut Found) {
             ));
         }
     }
-    warn("lower-offset", "A message got a lower offset than one that another client had sent before", back, found);
+
+    let what = "A message got a lower offset than one that another client had sent before";
+    if let Some(warning) = warn("lower-offset", what, back, found) {
+        warning.wrong_results("a later message got a lower offset");
+    }
 }
 
 fn check_poll_starts(records: &Records<'_>, found: &mut Found) {
@@ -146,12 +184,11 @@ fn check_poll_starts(records: &Records<'_>, found: &mut Found) {
             ));
         }
     }
-    warn(
-        "late-poll-start",
-        "A reply to `poll` did not begin with the first message from the requested offset",
-        late,
-        found,
-    );
+
+    let what = "A reply to `poll` did not begin with the first message from the requested offset";
+    if let Some(warning) = warn("late-poll-start", what, late, found) {
+        warning.wrong_results("`poll` skipped the first message from the requested offset");
+    }
 }
 
 fn count_stale_polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
@@ -178,7 +215,7 @@ fn misses_latest(op: &Op, key: u64, from: i64, messages: &[(u64, Vec<(i64, i64)>
     highest.before(key, op.invoked_us).is_some_and(|known| known > last)
 }
 
-/// Warns of replies that Maelstrom's checker cannot handle.
+/// Warns of replies that Maelstrom's checker cannot handle. The exercise allows them, so they are no mistakes.
 fn check_form(records: &Records<'_>, found: &mut Found) {
     let empty = records.polls.iter().find(|poll| poll.list.is_empty());
     if let Some(poll) = empty {

@@ -136,7 +136,7 @@ fn check_successes(records: &Records<'_>, found: &mut Found) {
             failure.explain(all().next().map(|op| records.view.explain_failure(op)).unwrap_or_default());
             // In Maelstrom, this request is part of `assign`, and the final `assign` succeeds without it.
             if all().all(|op| matches!(op.call, Call::Committed(_))) {
-                failure.lab_only();
+                failure.lab_only().wrong_results(format!("no `{name}` succeeded"));
             }
         }
     }

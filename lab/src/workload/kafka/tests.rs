@@ -196,3 +196,28 @@ fn a_reused_offset_is_shown_with_its_write_however_the_send_ended() {
         assert!(found.rule == "inconsistent-offsets" && found.evidence.events.contains(&shown), "{ending}: {found:?}");
     }
 }
+
+#[test]
+fn an_omitted_commit_is_reported_with_its_offset() {
+    let mut run = run(&["S a0", "P a0"]);
+    run.ok(0, 300, 301, Call::Commit(vec![(3, 0)]), Answer::Done);
+    run.ok(0, 4000, 4001, Call::Committed(vec![3]), Answer::Offsets(Vec::new()));
+
+    run.warns("kafka", &["omitted a key that had been committed, 1 time: k3, committed at offset 0, by n0"]);
+    assert_eq!(run.clause("kafka").unwrap(), "`list_committed_offsets` omitted a committed offset");
+}
+
+#[test]
+fn an_uncommitted_offset_is_a_mistake_unless_it_precedes_all_messages() {
+    let listing = |offset| {
+        let mut run = run(&["S a1", "P a1"]);
+        run.ok(0, 4000, 4001, Call::Committed(vec![3]), Answer::Offsets(vec![(3, offset)]));
+        run
+    };
+    let mut after_commit = listing(0);
+    after_commit.ok(0, 300, 301, Call::Commit(vec![(3, 1)]), Answer::Done);
+
+    assert_eq!(listing(0).clause("kafka"), None);
+    assert!(listing(1).clause("kafka").is_some(), "a consumer would skip the first message");
+    assert!(after_commit.clause("kafka").is_some(), "the placeholder hides a commit");
+}

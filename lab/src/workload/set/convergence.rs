@@ -165,7 +165,8 @@ fn report_slow(view: &View<'_>, slowest: &[Slow], found: &mut Found) {
         format!("{} from {from} at {} reached {to} after {ms} ms", slow.value, view.time(slow.acknowledged_us))
     }));
     let symptom = format!("{} took longer than {limit_ms} ms: {list}.", count(late().count(), "value"));
-    let failure = found.lab_only("slow-values", symptom);
+    let failure =
+        found.lab_only("slow-values", symptom).wrong_results(format!("values took longer than {limit_ms} ms"));
 
     if let Some(route) = slow_value(view.history, view.trace, first, limit_ms) {
         failure.evidence = route.evidence;

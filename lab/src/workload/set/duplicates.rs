@@ -21,7 +21,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             Example::of(format!("{value} by {} at {}", view.node(read.node), view.time(read.completed_us)), [read.op])
         });
         let symptom = format!("A reply listed a value more than once, {}", count(repeated.len(), "time"));
-        found.invalid("duplicate-value", symptom).examples(list).append(retry_hint(view, repeated));
+        let failure = found.invalid("duplicate-value", symptom).wrong_results("a reply listed a value more than once");
+        failure.examples(list).append(retry_hint(view, repeated));
     }
     found
 }

@@ -43,7 +43,10 @@ fn compare_final_reads(view: &View<'_>, found: &mut Found) {
     }));
     let nodes = count(incomplete.len(), "node");
     let details = format!("In the end {nodes} missed values that others returned{}: {list}.", view.recovery_hint());
-    found.note(missing::RULE, view.final_validity(), details).show(example);
+    found
+        .note(missing::RULE, view.final_validity(), details)
+        .wrong_results("the nodes ended with different values")
+        .show(example);
 }
 
 /// The last such read of each node.

@@ -53,7 +53,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         found.unknown("no-acknowledgement", format!("No transaction was acknowledged.{hint}"));
     }
     if let Some(symptom) = describe_empty_reads(view) {
-        found.warn("empty-reads", symptom);
+        found.warn("empty-reads", symptom).wrong_results("no read ever returned a written value");
     }
 
     let format_cycles = |list: &[Vec<Edge>]| {
@@ -70,6 +70,9 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     // Maelstrom forbids this only from read-atomic on.
     for stricter in &mut found.diagnostics[before..] {
         stricter.lab_only();
+        if stricter.validity == Validity::Invalid {
+            stricter.wrong_results("transactions do not read their own writes");
+        }
     }
     report("Replies that do not match the requested transaction", &seen.foreign, always, &mut found);
     report("G1a, reads of values whose transaction failed", &seen.aborted, committed, &mut found);

@@ -43,15 +43,17 @@ fn compare_final_reads(view: &View<'_>, found: &mut Found) {
 
     let keys = count(differ.len(), "key");
     let message = format!("In the end nodes showed different values for {keys}{}", view.recovery_hint());
+    let clause = format!("the nodes ended with different values for {keys}");
     match view.settings.consistency {
         Consistency::ReadUncommitted => {
             found
                 .warn("different-values", message)
+                .wrong_results(clause)
                 .examples(differ)
                 .append(" Read uncommitted allows it, but such nodes never agree.");
         }
         Consistency::ReadCommitted => {
-            found.note("different-values", view.final_validity(), message).examples(differ);
+            found.note("different-values", view.final_validity(), message).wrong_results(clause).examples(differ);
         }
     }
 }
