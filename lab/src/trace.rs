@@ -94,6 +94,14 @@ impl Complaint {
     /// Begins the detail if the node has answered one of the lab's own requests with a well-formed error.
     pub(crate) const REJECTED: &str = "rejected ";
 
+    /// Begins the detail, and the reason for the operation's unknown outcome, if the lab cannot judge a reply that
+    /// Maelstrom's client accepts.
+    pub(crate) const LAB_ONLY: &str = "only the lab requires ";
+
+    pub(crate) fn is_lab_only(&self) -> bool {
+        self.detail.starts_with(Self::LAB_ONLY)
+    }
+
     pub(crate) fn is_rejection(&self) -> bool {
         self.detail.starts_with(Self::REJECTED)
     }

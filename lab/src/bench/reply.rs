@@ -105,6 +105,10 @@ pub(super) fn answer(call: &Call, settings: &Settings, fields: &Fields<'_>) -> R
     let request = data_type.request(call);
     check_keys(request, data_type.keys(call), fields)?;
     data_type.answer(call, fields, settings).or_else(|Wrong { key, wanted }| {
+        if let Some(requirement) = data_type.requirement_of_lab(fields) {
+            return bad(format!("{}{requirement}", Complaint::LAB_ONLY));
+        }
+
         let shown: String = fields.raw(key).chars().take(80).collect();
         bad(format!("\"{key}\" of {request}_ok is not {wanted}: {shown}"))
     })

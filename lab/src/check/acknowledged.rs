@@ -3,8 +3,10 @@
 //! Maelstrom checks this too.
 
 use super::Found;
+use super::explain::objection_of_lab;
 use super::unanswered::{NOT_SUPPORTED, Unanswered, unanswered};
 use super::view::View;
+use crate::diagnostic::Maelstrom;
 use crate::history::{Op, Outcome, Phase};
 use crate::trace::Misdeed;
 
@@ -40,6 +42,9 @@ fn report_unanswered(view: &View<'_>, unanswered: Unanswered<'_>, found: &mut Fo
     failure.label = Some(format!("no valid `{kind}_ok`"));
     failure.explain(violation.map_or_else(|| view.explain_failure(first), |at| view.explain_violation(at)));
 
+    if objection_of_lab(first).is_some() {
+        failure.maelstrom = Maelstrom::AcceptsReply;
+    }
     if violation.is_some() {
         return;
     }

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use super::explain::objection_of_lab;
 use super::view::View;
 use super::{Found, hanging};
+use crate::diagnostic::Maelstrom;
 use crate::history::Outcome;
 
 /// Warn if nodes reject more than this fraction of the operations, and more than [`WARN_COUNT`].
@@ -40,8 +42,17 @@ fn check_share(view: &View<'_>, wanted: f64, found: &mut Found) {
             "unavailable",
             format!("{ok} of {all} operations succeeded, {share:.2} %; {wanted:.2} % are required."),
         );
-        if let Some(first) = completed().find(|op| op.answer().is_none()) {
+        let failed = || completed().filter(|op| op.answer().is_none());
+        if failed().all(|op| objection_of_lab(op).is_some()) {
+            failure.maelstrom = Maelstrom::AcceptsReply;
+        }
+
+        if let Some(first) = failed().next() {
             failure.explain(view.explain_failure(first));
+            if let Some(objection) = objection_of_lab(first) {
+                failure.cause =
+                    Some(format!("the lab cannot judge this reply. Maelstrom's client accepts it; {objection}."));
+            }
             // An overloaded machine may yet excuse a timeout.
             failure.is_irreversible = wanted >= 100.0 && !view.timed_out(first);
         }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::unanswered::NOT_SUPPORTED;
 use super::view::View;
 use crate::diagnostic::{Event, Evidence, Explanation};
-use crate::history::{Call, Op};
+use crate::history::{Call, Op, Outcome};
 use crate::settings::{Micros, SECOND};
 use crate::trace::log::{Logged, Party, joined_messages};
 use crate::trace::patterns::{LostUpdate, ServiceCall};
@@ -24,6 +24,14 @@ const TOPOLOGY_ADVICE: &str = concat!(
     r#"Answer {"type":"topology","topology":{"n0":["n1"],"n1":["n0"]},"msg_id":1} "#,
     r#"with {"type":"topology_ok","in_reply_to":1}. A node may ignore these neighbours."#,
 );
+
+/// Why the lab has not accepted the reply to an operation, if Maelstrom's client accepts it.
+pub(super) fn objection_of_lab(op: &Op) -> Option<&str> {
+    match &op.outcome {
+        Outcome::Info { why } if why.starts_with(Complaint::LAB_ONLY) => Some(why),
+        Outcome::Ok { .. } | Outcome::Fail { .. } | Outcome::Info { .. } => None,
+    }
+}
 
 fn refusal(call: &ServiceCall) -> Evidence {
     Evidence::default().noted(Event::Logged(call.reply), "refused").with([Event::Logged(call.request)])

@@ -9,6 +9,7 @@ use super::Found;
 use super::unanswered::unanswered;
 use super::view::View;
 use super::words::examples;
+use crate::diagnostic::Maelstrom;
 use crate::trace::{Complaint, Misdeed};
 
 pub(crate) const REUSED_NUMBER: &str = "reused a number, or sent a timestamp that went backwards";
@@ -48,6 +49,10 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         };
         if let Some(first) = view.trace.complaints.iter().position(|complaint| complaint.what == what) {
             diagnostic.explain(view.explain_violation(first));
+        }
+
+        if diagnostic.maelstrom == Maelstrom::Checks && complaints.iter().all(|complaint| complaint.is_lab_only()) {
+            diagnostic.maelstrom = Maelstrom::AcceptsReply;
         }
 
         // With the quoted line, a terminal would cut these symptoms. The evidence or the report has that line.
@@ -93,6 +98,8 @@ fn describe(view: &View<'_>, what: Misdeed, complaints: &[&Complaint]) -> String
         // The error is neither late nor malformed, as the words for its kind of violation would claim.
         let consequence = if what.fails_maelstrom() { consequence(what) } else { "" };
         format!("{node} {detail}{stop}{rest} {consequence}")
+    } else if first.is_lab_only() {
+        format!("{node} {} at {at}. Maelstrom's client accepts it; {detail}{stop}{rest}", deed(first))
     } else {
         format!("{node} {} at {at}: {detail}{stop}{rest} {}", violation(what), consequence(what))
     };
@@ -108,7 +115,13 @@ fn summarize(view: &View<'_>, what: Misdeed, complaint: &Complaint) -> String {
 
 /// What the node did, for a complaint whose kind may not describe it.
 fn deed(complaint: &Complaint) -> &'static str {
-    if complaint.is_rejection() { "rejected a request of the lab" } else { violation(complaint.what) }
+    if complaint.is_rejection() {
+        "rejected a request of the lab"
+    } else if complaint.is_lab_only() {
+        "sent a reply that the lab cannot judge"
+    } else {
+        violation(complaint.what)
+    }
 }
 
 /// What the node did.

@@ -38,6 +38,9 @@ pub(crate) enum Maelstrom {
     /// Maelstrom has the rule, but only sometimes provokes or notices the mistake, for this reason.
     OftenMisses(&'static str),
     Ignores,
+    /// Maelstrom has the rule, and it fails a challenge. But the run breaks it only because the lab cannot judge replies
+    /// that Maelstrom's client accepts.
+    AcceptsReply,
     /// The warning is about the lab or its machine, and not about the node.
     Unrelated,
 }
@@ -220,7 +223,7 @@ impl Diagnostic {
     pub(crate) fn scope(&self) -> Option<&'static str> {
         match self.maelstrom {
             Maelstrom::Checks | Maelstrom::OftenMisses(_) => Some("[Maelstrom checks this]"),
-            Maelstrom::Ignores => Some("[not checked by Maelstrom]"),
+            Maelstrom::Ignores | Maelstrom::AcceptsReply => Some("[not checked by Maelstrom]"),
             Maelstrom::Unrelated => None,
         }
     }

@@ -195,7 +195,7 @@ impl<'a> Report<'a> {
         }
 
         match subject.maelstrom {
-            Maelstrom::Checks | Maelstrom::Unrelated => None,
+            Maelstrom::Checks | Maelstrom::AcceptsReply | Maelstrom::Unrelated => None,
             Maelstrom::OftenMisses(why) => Some(format!("Maelstrom often accepts such a node, because {why}.")),
             Maelstrom::Ignores => limits::maelstrom_failure(self)
                 .is_none()

@@ -72,6 +72,11 @@ pub(crate) trait DataType: Sync {
     /// Parses a reply. The lab has already checked that it has exactly the keys of [`DataType::keys`].
     fn answer(&self, call: &Call, reply: &Fields<'_>, settings: &Settings) -> Result<Answer, Wrong>;
 
+    /// For a reply that [`DataType::answer`] rejects: what the lab requires of it, if Maelstrom's client accepts it.
+    fn requirement_of_lab(&self, _reply: &Fields<'_>) -> Option<&'static str> {
+        None
+    }
+
     /// The answer that an error code represents. `None` if the error is a failure.
     fn answer_of_error(&self, _call: &Call, _code: i64) -> Option<Answer> {
         None

@@ -100,3 +100,42 @@ fn a_new_key_is_polled_from_zero_whatever_offset_is_listed() {
         assert!(output.starts_with("VALID") && output.contains("never committed"), "{output}");
     }
 }
+
+/// A store that answers a read of a missing key with this Python expression.
+fn store_whose_missing_keys_are(missing: &str) -> String {
+    let handler = format!(
+        "elif kind == 'txn':
+        for step in body['txn']:
+            if step[0] == 'w': seen[step[1]] = step[2]
+            else: step[2] = seen.get(step[1], {missing})
+        more = dict(txn=body['txn'])"
+    );
+    flood_with(&handler).replace("seen = []", "seen = {}")
+}
+
+#[test]
+fn a_string_in_a_transaction_fails_by_a_rule_of_the_lab_alone() {
+    let mixed = store_whose_missing_keys_are("'none'");
+    let only_strings = mixed.replace("txn=body['txn']", "txn=[[f, key, str(value)] for f, key, value in body['txn']]");
+
+    for source in [mixed, only_strings] {
+        for command in ["challenge 6a", "test -w txn-rw-register --node-count 1 --time-limit 2 --availability total"] {
+            let output = run("string", command, &source);
+
+            assert_contains(&output, &["6a: not passed", "only the lab requires integers"]);
+            for text in [output, result_file("string", "report.html")] {
+                assert!(!text.contains("would reject") && !text.contains("[Maelstrom checks this]"), "{text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_step_without_a_value_is_malformed_for_maelstrom_too() {
+    let source = store_whose_missing_keys_are("None").replace("txn=body['txn']", "txn=[s[:2] for s in body['txn']]");
+
+    let output = run("short", "challenge 6a", &source);
+
+    assert!(output.contains("6a: not passed") && !output.contains("only the lab requires"), "{output}");
+    assert_contains(&result_file("short", "report.html"), &["would reject the reply"]);
+}

@@ -9,6 +9,7 @@ mod tests;
 use rand::RngExt as _;
 use rand_xorshift::XorShiftRng;
 use rumormill_core::Workload;
+use serde_json::Value;
 
 use self::reads::micros;
 #[cfg(test)]
@@ -68,6 +69,21 @@ impl DataType for Txn {
     fn answer(&self, call: &Call, reply: &Fields<'_>, _: &Settings) -> Result<Answer, Wrong> {
         let wanted = "the requested transaction, with its reads filled in";
         filled_in(micros(call), reply.raw("txn")).map(Answer::Txn).ok_or(Wrong { key: "txn", wanted })
+    }
+
+    /// Maelstrom requires only a list of reads and writes, whose keys and values may have any type.
+    fn requirement_of_lab(&self, reply: &Fields<'_>) -> Option<&'static str> {
+        let steps: Vec<(String, Value, Value)> = serde_json::from_str(reply.raw("txn")).ok()?;
+        if steps.iter().any(|(f, ..)| f != "r" && f != "w") {
+            return None;
+        }
+
+        let has_integers = steps.iter().all(|(_, key, value)| key.is_i64() && (value.is_i64() || value.is_null()));
+        Some(if has_integers {
+            "`txn_ok` to repeat the requested steps in their order"
+        } else {
+            "integers as the keys and values of `txn_ok`, and null for a missing key"
+        })
     }
 
     fn lookback(&self) -> usize {
