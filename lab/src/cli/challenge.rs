@@ -13,10 +13,12 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::SystemTime;
 
 use clap::Args;
 
 use super::candidate::{Candidate, Selection, select};
+use super::node_files::Search;
 use super::output::{print, rows, width};
 use super::test::{self, Tested};
 use super::{End, fresh_seed, interrupt, parse, this_command_with};
@@ -146,18 +148,12 @@ fn run_part(
     // As in Maelstrom, nodes need not go quiet, and have a fixed time to converge.
     settings.falls_silent = false;
     settings.recovery_us = MAELSTROM_RECOVERY_US;
-    let runner = Runner { part, test, settings, candidate, stop, failed_early: OnceLock::new() };
+    let runner = Runner { part, test, settings, candidate, stop };
 
     let schedules = if part.is_partitioned { &PARTITIONS[..] } else { &[NO_FAULTS] };
     // Heavier runs would slow each other down.
     let batch_size = if part.is_small() && !options.log_stderr { schedules.len() } else { 1 };
-    for batch in schedules.chunks(batch_size) {
-        let end = runner.run_batch(batch, screen)?;
-        if end != End::Valid {
-            return Ok(end);
-        }
-    }
-    Ok(End::Valid)
+    runner.run_batches(schedules, batch_size, screen)
 }
 
 /// What the runs of one official command share.
@@ -167,32 +163,71 @@ struct Runner<'a> {
     settings: Settings,
     candidate: Candidate,
     stop: &'a AtomicUsize,
-    /// The name of the first schedule whose run has failed early, so that the others need not finish.
-    failed_early: OnceLock<&'static str>,
 }
 
+/// The name of the first schedule of a batch whose run has failed early, so that the others need not finish.
+type FailedEarly = OnceLock<&'static str>;
+
 impl Runner<'_> {
-    /// Runs schedules in parallel, and reports them in order, up to the first failure.
-    fn run_batch(&self, batch: &[Schedule], screen: &mut Screen) -> Result<End, String> {
+    /// Runs schedules, this many at a time, up to the first failure.
+    fn run_batches(&self, schedules: &[Schedule], batch_size: usize, screen: &mut Screen) -> Result<End, String> {
+        for batch in schedules.chunks(batch_size) {
+            let end = self.run_batch(batch, screen)?;
+            if end != End::Valid {
+                return Ok(end);
+            }
+        }
+        Ok(End::Valid)
+    }
+
+    /// Runs schedules in parallel. Returns the runs in order, and the schedule that has aborted the others.
+    fn run_together(&self, batch: &[Schedule]) -> Result<(Vec<Tested>, Option<&'static str>), String> {
+        let failed_early = FailedEarly::new();
         let runs: Vec<_> = std::thread::scope(|scope| {
-            let threads: Vec<_> = batch.iter().map(|schedule| scope.spawn(move || self.run(schedule))).collect();
+            let threads: Vec<_> =
+                batch.iter().map(|schedule| scope.spawn(|| self.run(schedule, &failed_early))).collect();
             threads.into_iter().map(std::thread::ScopedJoinHandle::join).collect()
         });
-        let failed_early = self.failed_early.get().copied();
+
+        let runs = runs.into_iter().map(|run| run.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        Ok((runs.collect::<Result<_, _>>()?, failed_early.into_inner()))
+    }
+
+    /// If parallel runs have failed, a file of their nodes through which they may have disturbed each other.
+    fn find_shared_file(&self, runs: &[Tested], since: SystemTime) -> Option<PathBuf> {
+        let has_failed = |tested: &Tested| self.part.failure(&tested.report("", Some(self.part))).is_some();
+        let is_interrupted = self.stop.load(Ordering::Relaxed) > 0;
+        if runs.len() == 1 || is_interrupted || !runs.iter().any(has_failed) {
+            return None;
+        }
+
+        let results = runs.iter().map(|tested| &*tested.folder).collect();
+        Search { nodes: self.settings.nodes, since, results }.find()
+    }
+
+    /// Runs schedules in parallel, and reports them in order, up to the first failure.
+    fn run_batch(&self, batch: &[Schedule], screen: &mut Screen) -> Result<End, String> {
+        let started = SystemTime::now();
+        let (runs, failed_early) = self.run_together(batch)?;
+
+        if let Some(file) = self.find_shared_file(&runs, started) {
+            runs.into_iter().for_each(discard);
+            let file = printable(&file.to_string_lossy());
+            screen.print(&format!("The runs overlapped and shared {file}, so they now take turns.\n"))?;
+            return self.run_batches(batch, 1, screen);
+        }
 
         let mut end = End::Valid;
-        for (tested, schedule) in runs.into_iter().zip(batch) {
-            let mut tested = tested.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        for (mut tested, schedule) in runs.into_iter().zip(batch) {
             let has_other_failed = end != End::Valid || failed_early.is_some_and(|name| name != schedule.name);
             if has_other_failed {
-                // Nothing refers to this run, and a folder that remains is harmless.
-                let _ = std::fs::remove_dir_all(&tested.folder);
+                discard(tested);
                 continue;
             }
 
             // The other runs may have caused a timeout, so the run that decides is repeated alone.
             if batch.len() > 1 && self.may_pass_alone(&tested) {
-                tested = self.run(schedule)?;
+                tested = self.run(schedule, &FailedEarly::new())?;
             }
             if self.stop.load(Ordering::Relaxed) > 0 {
                 return Err("interrupted before the challenge had a verdict".to_owned());
@@ -205,7 +240,7 @@ impl Runner<'_> {
     }
 
     /// Runs the nodes under one schedule, and judges the run. The run ends early once its verdict is certain.
-    fn run(&self, schedule: &Schedule) -> Result<Tested, String> {
+    fn run(&self, schedule: &Schedule, failed_early: &FailedEarly) -> Result<Tested, String> {
         let mut settings = self.settings.clone();
         if self.part.is_partitioned {
             settings.faults.schedule =
@@ -223,7 +258,7 @@ impl Runner<'_> {
         }
 
         // Abort this run as soon as a parallel one has failed.
-        let go = || match self.failed_early.get() {
+        let go = || match failed_early.get() {
             Some(_) => Go::ToTheEnd,
             None => Go::after(self.stop.load(Ordering::Relaxed)),
         };
@@ -233,7 +268,7 @@ impl Runner<'_> {
         let has_exit = report.trace.complaints.iter().any(|complaint| complaint.what == Misdeed::Exit);
         let has_ended_early = report.trace.is_cut_short || has_exit;
         if has_ended_early && !self.part.can_blame_machine(&report) {
-            self.failed_early.get_or_init(|| schedule.name);
+            failed_early.get_or_init(|| schedule.name);
         }
         Ok(tested)
     }
@@ -245,6 +280,12 @@ impl Runner<'_> {
             && self.part.failure(&report).is_some()
             && self.part.can_blame_machine(&report)
     }
+}
+
+/// Deletes the results of a run to which nothing refers.
+fn discard(tested: Tested) {
+    // A folder that remains is harmless.
+    let _ = std::fs::remove_dir_all(tested.folder);
 }
 
 /// A warning, or a finding that does not fail the challenge.

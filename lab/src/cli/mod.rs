@@ -14,6 +14,7 @@ mod interrupt;
 mod log_node;
 mod maelstrom;
 mod new;
+mod node_files;
 mod options;
 mod output;
 mod replay;

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::ffi::OsString;
 use std::io::{self, Write};
+use std::path::PathBuf;
 
 pub(super) use crate::process::testing::run as run_processes;
 
@@ -17,6 +18,11 @@ pub(super) fn args_os() -> impl Iterator<Item = OsString> {
 
 pub(super) fn is_terminal() -> bool {
     false
+}
+
+/// The test's own folder stands in for the working directory, which all tests share.
+pub(super) fn shared_folders() -> Vec<PathBuf> {
+    vec![super::tests::path("")]
 }
 
 pub(super) fn stdout() -> impl Write {

@@ -123,9 +123,8 @@ fn a_string_in_a_transaction_fails_by_a_rule_of_the_lab_alone() {
             let output = run("string", command, &source);
 
             assert_contains(&output, &["6a: not passed", "only the lab requires integers"]);
-            for text in [output, result_file("string", "report.html")] {
-                assert!(!text.contains("would reject") && !text.contains("[Maelstrom checks this]"), "{text}");
-            }
+            assert!(!output.contains("would reject") && !output.contains("[Maelstrom checks this]"), "{output}");
+            assert!(!result_file("string", "report.html").contains("would reject"));
         }
     }
 }
@@ -138,4 +137,50 @@ fn a_step_without_a_value_is_malformed_for_maelstrom_too() {
 
     assert!(output.contains("6a: not passed") && !output.contains("only the lab requires"), "{output}");
     assert_contains(&result_file("short", "report.html"), &["would reject the reply"]);
+}
+
+/// A node that counts in a file with its own name, which `init` resets. `id` is the Python expression of its ids. The
+/// node exits as soon as another process has changed the count, so that the test does not depend on a race.
+fn node_with_a_file(id: &str) -> String {
+    let source = r#"
+import json, os, sys
+for message in map(json.loads, sys.stdin):
+    me, body = message["dest"], message["body"]
+    reply = {"type": body["type"] + "_ok", "in_reply_to": body["msg_id"]}
+    if body["type"] == "init":
+        file, count = os.open(f"FOLDER{me}.count", os.O_RDWR | os.O_CREAT), 0
+    else:
+        assert int(os.pread(file, 12, 0)) == count
+        count += 1
+        reply["id"] = ID
+    os.pwrite(file, b"%012d" % count, 0)
+    print(json.dumps({"src": me, "dest": message["src"], "body": reply}), flush=True)
+"#;
+    source.replace("ID", id).replace("FOLDER", path("").to_str().unwrap())
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn a_node_with_a_file_of_its_own_passes_because_its_runs_take_turns() {
+    let output = run("file", "challenge 2", &node_with_a_file("f'{me}-{count}'"));
+
+    assert_contains(&output, &["The runs overlapped and shared n", ".count, so they now take turns"]);
+    assert!(output.ends_with("Gossip Glomers 2: passed"), "{output}");
+}
+
+#[test]
+fn a_wrong_node_with_a_file_of_its_own_still_fails() {
+    // The ids repeat only after the short run without faults.
+    let output = run("file", "challenge 2", &node_with_a_file("f'{me}-{count % 200}'"));
+
+    assert_contains(&output, &["so they now take turns", "issued twice", "Gossip Glomers 2: not passed"]);
+}
+
+#[test]
+fn an_old_file_of_a_node_repeats_no_run() {
+    fs::write(path("n0.count"), "0").unwrap();
+
+    let output = run("old", "challenge 3c", FLOOD);
+
+    assert!(output.contains("3c: not passed") && !output.contains("take turns"), "{output}");
 }

@@ -70,7 +70,7 @@ thread_local! {
     static FOLDER: Folder = Folder::new();
 }
 
-fn path(name: &str) -> PathBuf {
+pub(super) fn path(name: &str) -> PathBuf {
     FOLDER.with(|folder| folder.0.join(name))
 }
 

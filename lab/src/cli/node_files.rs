@@ -1,0 +1,65 @@
+//! Finds the files that nodes keep under their own names. Runs that overlap have nodes of the same names, so they
+//! overwrite each other's files.
+
+use std::collections::VecDeque;
+use std::fs::{self, DirEntry};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use super::host::shared_folders;
+use super::units::node_number;
+
+/// Reaches `data/n0/state`, but not `results/RUN/nodes/n0.log` of another lab.
+const MAX_DEPTH: usize = 3;
+/// The number of entries that are examined under each shared folder.
+const MAX_ENTRIES: usize = 10_000;
+
+/// Describes the files that the nodes of some runs may have written.
+pub(super) struct Search<'a> {
+    pub(super) nodes: usize,
+    pub(super) since: SystemTime,
+    /// The results of these runs, where the lab itself writes a log for each node.
+    pub(super) results: Vec<&'a Path>,
+}
+
+impl Search<'_> {
+    /// A file that has changed during the runs, and whose path has the name of a node.
+    pub(super) fn find(&self) -> Option<PathBuf> {
+        shared_folders().iter().find_map(|folder| self.find_under(folder))
+    }
+
+    /// Searches breadth first, so that a large subfolder does not use up the limit.
+    fn find_under(&self, root: &Path) -> Option<PathBuf> {
+        let mut folders = VecDeque::from([PathBuf::new()]);
+        let mut remaining = MAX_ENTRIES;
+        while let Some(folder) = folders.pop_front() {
+            let entries = fs::read_dir(root.join(&folder)).into_iter().flatten().flatten();
+            for entry in entries {
+                remaining = remaining.checked_sub(1)?;
+
+                let path = folder.join(entry.file_name());
+                let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
+                if !is_folder && self.names_a_node(&path) && self.has_changed(&entry) {
+                    return Some(root.join(path));
+                }
+                if is_folder && path.components().count() < MAX_DEPTH && !self.is_result(&entry) {
+                    folders.push_back(path);
+                }
+            }
+        }
+        None
+    }
+
+    fn names_a_node(&self, path: &Path) -> bool {
+        let path = path.to_string_lossy();
+        path.split(|letter: char| !letter.is_alphanumeric()).any(|word| node_number(word, self.nodes).is_some())
+    }
+
+    fn has_changed(&self, entry: &DirEntry) -> bool {
+        entry.metadata().and_then(|data| data.modified()).is_ok_and(|modified| modified >= self.since)
+    }
+
+    fn is_result(&self, entry: &DirEntry) -> bool {
+        self.results.iter().any(|folder| folder.file_name() == Some(&entry.file_name()))
+    }
+}
