@@ -230,3 +230,12 @@ pub struct Judgement {
     /// Values that took longest.
     pub slowest: Vec<Slow>,
 }
+
+impl Judgement {
+    /// Messages between nodes per acknowledged value, as `gossip_stats` counts. Not finite if there is no such value.
+    pub(crate) fn messages_per_broadcast(&self) -> f64 {
+        let messages = self.messages_per_op * self.invocations as f64;
+        let broadcasts = self.set.as_ref().map_or(0, |set| set.acknowledged);
+        messages / broadcasts as f64
+    }
+}

@@ -14,6 +14,7 @@ use crate::process::{Exception, Go, exception};
 use crate::report::text::{printable, wrap};
 use crate::settings::Settings;
 use crate::studies::experiments::{Answer, Driver, broadcast, counter, fanout, kv};
+use crate::studies::sweep::Details;
 
 /// An experiment keeps every request and reply in memory.
 const MAX_RATE: f64 = 2_000.0;
@@ -208,8 +209,8 @@ fn require_handlers(tested: &Tested, experiment: Experiment) -> Result<(), Strin
 }
 
 fn run_with_sweep(options: &sweep::Options) -> Result<(Answer, PathBuf), String> {
-    let mut warnings = Vec::new();
-    let (sweep, folder) = sweep::measure(options, &mut warnings)?;
+    let mut details = Details::default();
+    let (sweep, folder) = sweep::measure(options, &mut details)?;
 
     // The counter is the last run of a complete sweep.
     if sweep.counter.is_none() {
@@ -220,5 +221,5 @@ fn run_with_sweep(options: &sweep::Options) -> Result<(Answer, PathBuf), String>
             return Err(format!("setting {} is not valid with seed {seed}: {reason}", point.cell.label()));
         }
     }
-    Ok((fanout::answer(&sweep, warnings), folder))
+    Ok((fanout::answer(&sweep, details), folder))
 }

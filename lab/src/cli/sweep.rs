@@ -65,7 +65,7 @@ pub(super) struct Options {
 
 pub(super) fn run(options: &Options) -> Result<End, String> {
     let started = Instant::now();
-    let (sweep, folder) = measure(options, &mut Vec::new())?;
+    let (sweep, folder) = measure(options, &mut sweep::Details::default())?;
     let runs: usize = sweep.points.iter().map(|point| point.runs).sum();
     let took = started.elapsed().as_secs_f64();
 
@@ -78,7 +78,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
 }
 
 /// Runs the sweep, and returns it with the folder that has its results.
-pub(super) fn measure(options: &Options, warnings: &mut Vec<String>) -> Result<(Sweep, PathBuf), String> {
+pub(super) fn measure(options: &Options, details: &mut sweep::Details) -> Result<(Sweep, PathBuf), String> {
     options.run.check_effects()?;
     let mut settings = options.run.settings()?;
     // A sweep measures how long nodes keep sending, so a slow setting is not a failure.
@@ -111,7 +111,7 @@ pub(super) fn measure(options: &Options, warnings: &mut Vec<String>) -> Result<(
         bar.inc(1);
         interrupts.load(Ordering::Relaxed) == 0
     };
-    let points = sweep::run_with_warnings(&settings, &cells, (options.seeds, jobs), &keep_running, warnings);
+    let points = sweep::run_with_details(&settings, &cells, (options.seeds, jobs), &keep_running, details);
     bar.finish_and_clear();
     let points = points?;
 

@@ -33,9 +33,7 @@ pub(super) struct Cost {
 
 impl Cost {
     pub(super) fn of(judgement: &Judgement) -> Self {
-        let messages = judgement.messages_per_op * judgement.invocations as f64;
-        let broadcasts = judgement.set.as_ref().map_or(0, |set| set.acknowledged);
-        Self { per_op: judgement.messages_per_op, per_broadcast: messages / broadcasts as f64 }
+        Self { per_op: judgement.messages_per_op, per_broadcast: judgement.messages_per_broadcast() }
     }
 
     pub(super) fn exceeds_limit(self) -> bool {

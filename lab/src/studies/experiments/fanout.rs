@@ -10,7 +10,7 @@ use crate::report::MESSAGES_PER_OP_LIMIT;
 use crate::report::plot::{Axis, Colour, Layer, Panel, Sheet};
 use crate::report::text::{ms, ms_or_none, ratio};
 use crate::settings::{Planned, Scheduled, Settings, Tuning};
-use crate::studies::sweep::{Cell, Condition, Point, Sweep};
+use crate::studies::sweep::{Cell, Condition, Details, Point, Sweep};
 use crate::trace::log::MAX_LOGGED_BYTES;
 
 pub(crate) const FANOUTS: [u8; 4] = [1, 2, 3, 6];
@@ -25,7 +25,7 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     }
 
     let mut points = Vec::new();
-    let mut warnings = Vec::new();
+    let mut details = Details::default();
     let mut runs = Vec::new();
     let mut bytes = 0;
     for (fanout, interval_ms) in FANOUTS.into_iter().flat_map(|fanout| INTERVALS_MS.map(|ms| (fanout, ms))) {
@@ -39,7 +39,8 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             let run = Observation::new(bench, std::iter::empty(), driver)?;
 
             let cell = Cell { strategy: "rumor".to_owned(), fanout, interval_ms, condition };
-            warnings.extend(run.warnings().into_iter().map(|warning| cell.labelled(&warning)));
+            details.warnings.extend(run.warnings().into_iter().map(|warning| cell.labelled(&warning)));
+            details.messages_per_broadcast.push(run.judgement.messages_per_broadcast());
             let name = format!("{}, {condition:?}", cell.label()).to_lowercase();
             points.push(Point::of_run(cell, &run.run()));
 
@@ -47,57 +48,121 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             if bytes <= MAX_LOGGED_BYTES {
                 runs.push((name, run));
             } else {
-                warnings.push(format!("The messages of {name} are only in its .tsv file, because the report is full."));
+                let warning = format!("The messages of {name} are only in its .tsv file, because the report is full.");
+                details.warnings.push(warning);
             }
         }
     }
 
     let sweep = Sweep { settings: settings.clone(), seeds: 1, command: String::new(), points, counter: None };
-    Ok(Answer { runs, ..answer(&sweep, warnings) })
+    Ok(Answer { runs, ..answer(&sweep, details) })
 }
 
-/// Summarizes a sweep of one strategy, with and without partitions.
-pub(crate) fn answer(sweep: &Sweep, mut warnings: Vec<String>) -> Answer {
-    warnings.extend(sweep.points.iter().find_map(|point| {
-        let (_, reason) = point.first_invalid.as_ref()?;
-        Some(point.cell.labelled(reason))
-    }));
+/// The results of one fanout and interval.
+struct Setting<'a> {
+    calm: &'a Point,
+    split: &'a Point,
+    /// The messages per broadcast of the calm run.
+    per_broadcast: f64,
+    /// Whether both runs are valid, and stay under the limit as Maelstrom counts: reads are operations too.
+    keeps_limit_per_op: bool,
+    /// Whether they also stay under it as `gossip_stats` counts.
+    keeps_limit_per_broadcast: bool,
+}
 
-    let cost = |point: &Point| ratio(point.messages_per_op.mean);
-    let limit = format!("under {MESSAGES_PER_OP_LIMIT}");
-    let mut table = vec![row(&["fanout/ms", "calm: msgs/op", "latency", "partitioned: msgs/op", "catch-up", &limit])];
-    for (calm, split) in points(sweep, Condition::Calm).zip(points(sweep, Condition::Partition)) {
-        let median = ms_or_none(latency_ms(calm));
-        let catch_up = ms_or_none(latency_ms(split));
-        let kept = if sweep.keeps_limit(calm) {
+impl<'a> Setting<'a> {
+    fn all(sweep: &'a Sweep, per_broadcast: &[f64]) -> Vec<Self> {
+        let setting = |((calm_at, calm), (split_at, split)): ((usize, &'a Point), (usize, &'a Point))| {
+            let keeps_limit_per_op = sweep.keeps_limit(calm);
+            let is_cheap = [calm_at, split_at].iter().all(|at| per_broadcast[*at] < MESSAGES_PER_OP_LIMIT);
+            Self {
+                calm,
+                split,
+                per_broadcast: per_broadcast[calm_at],
+                keeps_limit_per_op,
+                keeps_limit_per_broadcast: keeps_limit_per_op && is_cheap,
+            }
+        };
+        sweep.of(Condition::Calm).zip(sweep.of(Condition::Partition)).map(setting).collect()
+    }
+
+    fn row(&self) -> Vec<String> {
+        let Self { calm, split, .. } = self;
+        let kept = if self.keeps_limit_per_broadcast {
             "yes"
+        } else if self.keeps_limit_per_op {
+            "per op"
         } else if calm.valid < calm.runs || split.valid < split.runs {
             "invalid"
         } else {
             "no"
         };
-        table.push(row(&[&calm.cell.label(), &cost(calm), &median, &cost(split), &catch_up, kept]));
+
+        row(&[
+            &calm.cell.label(),
+            &ratio(calm.messages_per_op.mean),
+            &ratio(self.per_broadcast),
+            &ms_or_none(latency_ms(calm)),
+            &ratio(split.messages_per_op.mean),
+            &ms_or_none(latency_ms(split)),
+            kept,
+        ])
     }
 
-    let best = |figure: fn(&Point) -> f64| {
-        let kept = points(sweep, Condition::Calm).filter(|point| sweep.keeps_limit(point));
-        let point = kept.min_by(|a, b| figure(a).total_cmp(&figure(b)))?;
-        let cell = &point.cell;
-        let latency = ms_or_none(latency_ms(point));
-        Some(format!("fanout {} every {} ms ({latency}, {} msgs/op)", cell.fanout, cell.interval_ms, cost(point)))
+    fn describe(&self) -> String {
+        format!(
+            "fanout {} every {} ms ({}, {} msgs/op, {} per broadcast)",
+            self.calm.cell.fanout,
+            self.calm.cell.interval_ms,
+            ms_or_none(latency_ms(self.calm)),
+            ratio(self.calm.messages_per_op.mean),
+            ratio(self.per_broadcast)
+        )
+    }
+}
+
+/// Names the fastest setting by both ways of counting, and the cheapest. `None` if no setting keeps the limit.
+fn recommend(settings: &[Setting<'_>]) -> Option<String> {
+    let latency = |setting: &Setting<'_>| latency_ms(setting.calm).unwrap_or(f64::INFINITY);
+    let by_latency = |a: &&Setting<'_>, b: &&Setting<'_>| latency(a).total_cmp(&latency(b));
+    let kept = || settings.iter().filter(|setting| setting.keeps_limit_per_op);
+    let fastest = kept().min_by(by_latency)?;
+    let cheapest = kept().min_by(|a, b| a.calm.messages_per_op.mean.total_cmp(&b.calm.messages_per_op.mean))?;
+
+    let per_broadcast = match kept().filter(|setting| setting.keeps_limit_per_broadcast).min_by(by_latency) {
+        Some(_) if fastest.keeps_limit_per_broadcast => "the fastest is the same".to_owned(),
+        Some(setting) => format!("the fastest is {}", setting.describe()),
+        None => "no setting is cheap enough".to_owned(),
     };
-    let fastest = best(|point| latency_ms(point).unwrap_or(f64::INFINITY));
-    let cheapest = best(|point| point.messages_per_op.mean);
-    let passed = fastest.is_some();
-    let verdict = match fastest.zip(cheapest) {
-        Some((fastest, cheapest)) => {
-            format!("Of the settings that stay {limit}, the fastest is {fastest}, and the cheapest is {cheapest}.")
-        }
-        None => format!(
+    Some(format!(
+        "Of the settings that stay under {MESSAGES_PER_OP_LIMIT} messages per operation, the fastest is {}, and the \
+         cheapest is {}. Under {MESSAGES_PER_OP_LIMIT} per broadcast, as gossip_stats counts, {per_broadcast}.",
+        fastest.describe(),
+        cheapest.describe()
+    ))
+}
+
+/// Summarizes a sweep of one strategy, with and without partitions.
+pub(crate) fn answer(sweep: &Sweep, details: Details) -> Answer {
+    let Details { mut warnings, messages_per_broadcast } = details;
+    warnings.extend(sweep.points.iter().find_map(|point| {
+        let (_, reason) = point.first_invalid.as_ref()?;
+        Some(point.cell.labelled(reason))
+    }));
+
+    let settings = Setting::all(sweep, &messages_per_broadcast);
+    let limit = format!("under {MESSAGES_PER_OP_LIMIT}");
+    let header = row(&["fanout/ms", "msgs/op", "per broadcast", "latency", "split: msgs/op", "catch-up", &limit]);
+    let table = std::iter::once(header).chain(settings.iter().map(Setting::row)).collect();
+
+    let recommendation = recommend(&settings);
+    let passed = recommendation.is_some();
+    let verdict = recommendation.unwrap_or_else(|| {
+        format!(
             "None of these settings delivers every value and stays {limit} messages per operation. Batch the values \
              of an interval into one message, and resend those that a peer has missed."
-        ),
-    };
+        )
+    });
 
     let reason = format!(
         "A node that batches sends fanout messages per interval, so its cost grows with fanout / interval. More peers \

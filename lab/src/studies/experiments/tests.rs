@@ -171,6 +171,38 @@ fn fanout_configures_each_setting() {
 }
 
 #[test]
+fn fanout_names_the_fastest_setting_by_both_counts() {
+    // At this rate, the fastest setting under 30 messages per operation exceeds 30 per broadcast.
+    let settings = Settings {
+        nodes: 10,
+        concurrency: 10,
+        rate: 20.0,
+        latency_us: SECOND / 10,
+        time_limit_us: 2 * SECOND,
+        recovery_us: 10 * SECOND,
+        falls_silent: false,
+        ..settings(Workload::Broadcast, 0)
+    };
+
+    let Answer { table, verdict, .. } = fanout::run(&settings, &simulated(Config::default())).unwrap();
+
+    // The columns are the setting, the two counts and the latency.
+    let number = |cell: &str| cell.trim_end_matches(" ms").replace(',', "").parse::<f64>().unwrap();
+    let fastest = |marks: &[&str]| {
+        let kept = table.iter().filter(|row| marks.contains(&row.last().unwrap().as_str()));
+        kept.min_by(|a, b| number(&a[3]).total_cmp(&number(&b[3]))).unwrap_or_else(|| panic!("{table:?}"))
+    };
+    let per_op = fastest(&["yes", "per op"]);
+    let per_broadcast = fastest(&["yes"]);
+    assert!(number(&per_op[2]) >= 30.0 && number(&per_broadcast[2]) < 30.0, "{table:?}");
+
+    for (row, count) in [(per_op, "per operation"), (per_broadcast, "as gossip_stats counts")] {
+        let setting = row[0].replace('/', " every ");
+        assert!(verdict.contains(&format!("{count}, the fastest is fanout {setting} ms")), "{verdict}");
+    }
+}
+
+#[test]
 fn polling_without_txn_measures_the_same_run() {
     let settings = Settings { time_limit_us: 2 * SECOND, recovery_us: 3 * SECOND, ..settings(Workload::Kv, 0) };
     let observe = |has_txn| kv::observe(&settings, has_txn, &simulated(Config::default())).unwrap();

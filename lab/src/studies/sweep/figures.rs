@@ -18,6 +18,7 @@ pub(super) struct Figures {
     valid: bool,
     reason: Option<String>,
     pub(super) warnings: Vec<String>,
+    pub(super) messages_per_broadcast: f64,
     messages_per_op: f64,
     bytes_per_op: f64,
     true_median_ms: Option<f64>,
@@ -55,6 +56,7 @@ impl Figures {
                 .filter(|finding| finding.only_warns())
                 .map(|finding| finding.message.clone())
                 .collect(),
+            messages_per_broadcast: judgement.messages_per_broadcast(),
             messages_per_op: judgement.messages_per_op,
             bytes_per_op: judgement.bytes_per_op,
             true_median_ms: tracked.map(|set| set.true_latency_ms.median),

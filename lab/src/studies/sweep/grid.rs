@@ -76,16 +76,24 @@ pub fn run(
     (seeds, jobs): (u64, usize),
     done: &(dyn Fn() -> bool + Sync),
 ) -> Result<Vec<Point>, String> {
-    run_with_warnings(common, cells, (seeds, jobs), done, &mut Vec::new())
+    run_with_details(common, cells, (seeds, jobs), done, &mut Details::default())
 }
 
-/// Like [`run`], and appends the warnings of each cell's first run.
-pub(crate) fn run_with_warnings(
+/// What the first run of each cell shows beyond its [`Point`].
+#[derive(Debug, Default)]
+pub(crate) struct Details {
+    pub warnings: Vec<String>,
+    /// One figure for each point, in the same order.
+    pub messages_per_broadcast: Vec<f64>,
+}
+
+/// Like [`run`], and appends the details of each cell.
+pub(crate) fn run_with_details(
     common: &Settings,
     cells: &[(Cell, Program)],
     (seeds, jobs): (u64, usize),
     done: &(dyn Fn() -> bool + Sync),
-    warnings: &mut Vec<String>,
+    details: &mut Details,
 ) -> Result<Vec<Point>, String> {
     let seeds_each = usize::try_from(seeds).unwrap_or(usize::MAX);
     let total = cells.len().saturating_mul(seeds_each);
@@ -134,7 +142,8 @@ pub(crate) fn run_with_warnings(
     for (cell, _) in cells {
         let figures: Vec<Figures> = figures.by_ref().take(seeds_each.max(1)).flatten().collect();
         if let Some(first) = figures.first() {
-            warnings.extend(first.warnings.iter().map(|warning| cell.labelled(warning)));
+            details.warnings.extend(first.warnings.iter().map(|warning| cell.labelled(warning)));
+            details.messages_per_broadcast.push(first.messages_per_broadcast);
             points.push(Point::of(cell.clone(), &figures));
         }
     }

@@ -30,8 +30,8 @@ use serde::{Deserialize, Serialize};
 
 pub use figures::{Point, Spread};
 pub use files::{csv, json, write_folder};
-pub(crate) use grid::run_with_warnings;
 pub use grid::{Cell, has_fanout, run};
+pub(crate) use grid::{Details, run_with_details};
 pub use plots::sheets;
 pub use spots::{Spot, spots};
 pub use table::screen;
