@@ -85,7 +85,7 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             line("stale reads (bench_stats)", |figures| percent(figures.stale_share)),
         ],
         verdict: format!(
-            "{}With the partition, {} of the reads were stale instead of {}, and the slowest write took {}{}. \
+            "{}With the partition, {} of the reads were stale instead of {}, and the slowest write took {} to converge{}. \
              Every write was accepted, {}.",
             if passed { "" } else { "No. " },
             percent(split.stale_share),

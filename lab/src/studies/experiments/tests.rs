@@ -203,6 +203,16 @@ fn fanout_names_the_fastest_setting_by_both_counts() {
 }
 
 #[test]
+fn the_time_of_the_slowest_write_is_called_its_convergence() {
+    let settings =
+        Settings { rate: 10.0, time_limit_us: 2 * SECOND, recovery_us: 3 * SECOND, ..settings(Workload::Kv, 0) };
+
+    let verdict = kv::run(&settings, &simulated(Config::default())).unwrap().verdict;
+
+    assert!(verdict.contains(" ms to converge instead of "), "{verdict}");
+}
+
+#[test]
 fn polling_without_txn_measures_the_same_run() {
     let settings = Settings { time_limit_us: 2 * SECOND, recovery_us: 3 * SECOND, ..settings(Workload::Kv, 0) };
     let observe = |has_txn| kv::observe(&settings, has_txn, &simulated(Config::default())).unwrap();
