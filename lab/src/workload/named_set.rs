@@ -241,14 +241,14 @@ fn check(view: &View<'_>) -> Found {
     }
 
     let hint = view.recovery_hint();
-    for (list, what) in [
-        (lost, "was added and never removed, but is missing at the end"),
-        (resurrected, "is present at the end, although a node that had seen it removed it"),
-        (unknown, "is present at the end, although it was never added"),
+    for (list, rule, what) in [
+        (lost, "lost-element", "was added and never removed, but is missing at the end"),
+        (resurrected, "returned-element", "is present at the end, although a node that had seen it removed it"),
+        (unknown, "invented-element", "is present at the end, although it was never added"),
     ] {
         if !list.is_empty() {
             let n = count(list.len(), "time");
-            found.note(what, view.final_validity(), format!("An element {what}{hint}, {n}")).examples(list);
+            found.note(rule, view.final_validity(), format!("An element {what}{hint}, {n}")).examples(list);
         }
     }
     found

@@ -29,10 +29,19 @@ pub(super) fn explain_all(done: &Simulated, diagnostics: &[Diagnostic]) -> bool 
     diagnostics.iter().filter(|diagnostic| diagnostic.validity == Validity::Invalid).all(is_limit)
 }
 
-/// Groups that do not know each other miss each other's writes, and keep probing the members that have departed.
+/// Groups that do not know each other miss each other's writes and members, and keep probing the members that have
+/// departed. Nothing else follows from a split: each group must still answer, and return only what was written.
 fn may_follow_from_a_split(diagnostic: &Diagnostic) -> bool {
-    !["protocol", "phantom", "monotonic", "storm"].contains(&diagnostic.checker)
-        && diagnostic.rule != "returned-members"
+    match diagnostic.checker {
+        "final-state" => diagnostic.rule != Diagnostic::SILENT_NODES,
+        "set-full" | "convergence" => diagnostic.rule == "missing-values",
+        "counter" => diagnostic.rule == "final-total",
+        "lww" => ["different-winners", "outdated-winner"].contains(&diagnostic.rule),
+        "named-set" => ["lost-element", "returned-element"].contains(&diagnostic.rule),
+        "members" => [SPLIT_BY_TURNOVER, "wrong-members", "unfinished-changes"].contains(&diagnostic.rule),
+        "silence" => true,
+        _ => false,
+    }
 }
 
 /// Membership entries are ordered by incarnation. If a node has started below an earlier incarnation, its `leave` or
@@ -175,6 +184,59 @@ mod tests {
         let diagnosis = judge::diagnose(&View::new(&done.settings, &done.history, &done.trace));
         assert_eq!(diagnosis.judgement.validity, Validity::Invalid);
         explain_all(&done, &diagnosis.diagnostics)
+    }
+
+    /// A run in which the only node that knew both n0 and n1 has died, so that they have never met.
+    fn split(workload: Workload) -> Run {
+        let mut run = Run::new(workload, 2);
+        run.settings.faults.kinds = vec![FaultKind::Membership];
+        run.fault(2_000, FaultChange::Member { node: OTHER, step: Step::Dies });
+
+        run.trace.final_us = 60 * SECOND;
+        run.trace.views = Views { is_judged: true, parts: vec![[0].into(), [1].into()], ..Views::default() };
+        run
+    }
+
+    #[test]
+    fn a_split_excuses_missing_values_but_no_duplicate_and_no_silent_node() {
+        let ending_with = |at_n0: &[i64], at_n1: Option<&[i64]>| {
+            let mut run = split(Workload::Broadcast);
+            run.add(0, 50, 51, 7);
+            run.read(0, 20_000, 20_001, at_n0);
+            match at_n1 {
+                Some(values) => run.read(1, 20_002, 20_003, values),
+                None => run.info(1, 20_002, Call::Read),
+            };
+            run
+        };
+
+        assert!(is_excused(ending_with(&[7], Some(&[]))));
+        assert!(!is_excused(ending_with(&[7, 7], Some(&[]))), "a reply lists a value twice");
+        assert!(!is_excused(ending_with(&[7], None)), "n1 answers no final read");
+    }
+
+    #[test]
+    fn a_split_excuses_different_totals_but_no_impossible_one_during_the_load() {
+        let reading = |total: i64| {
+            let mut run = split(Workload::GCounter);
+            run.increment(0, 50, 2);
+            run.total(0, 100, 101, total);
+            run.total(0, 20_000, 20_001, 2);
+            run.total(1, 20_000, 20_001, 0);
+            run
+        };
+
+        assert!(is_excused(reading(2)));
+        assert!(!is_excused(reading(-1)));
+    }
+
+    #[test]
+    fn a_split_excuses_no_duplicate_id() {
+        let mut run = split(Workload::UniqueIds);
+        run.ok(0, 50, 51, Call::Generate, Answer::Id(Scalar::Int(7)));
+        run.ok(1, 60, 61, Call::Generate, Answer::Id(Scalar::Int(7)));
+
+        assert!(!is_excused(run));
     }
 
     /// A run of three nodes. After one second, [`SUSPECT`] starts with an incarnation that it later repeats.
