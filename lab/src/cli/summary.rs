@@ -10,6 +10,7 @@ use rumormill_core::rare::Rare;
 use super::this_command;
 use crate::diagnostic::Diagnosis;
 use crate::judgement::{Judgement, Validity};
+use crate::settings::Settings;
 use crate::sim::Simulated;
 use crate::trace::FaultChange;
 
@@ -29,6 +30,8 @@ pub(super) struct RunSummary {
     steps: u64,
     /// Whether all violations are documented limits.
     is_limit: bool,
+    /// Whether nodes missed the estimated deadline for silence, so that the run was repeated with a longer recovery.
+    is_extended: bool,
 }
 
 /// A row of the table.
@@ -82,7 +85,8 @@ impl RunSummary {
         self.wrong.contains(&"storm")
     }
 
-    pub(super) fn of(done: &Simulated, diagnosis: &Diagnosis) -> Self {
+    /// `requested` are the settings before any extension of the recovery time.
+    pub(super) fn of(requested: &Settings, done: &Simulated, diagnosis: &Diagnosis) -> Self {
         let Diagnosis { judgement, diagnostics } = diagnosis;
         let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
 
@@ -90,6 +94,7 @@ impl RunSummary {
             seed: done.settings.seed,
             validity: judgement.validity,
             is_limit: limits::explain_all(done, diagnostics),
+            is_extended: done.settings.recovery_us > requested.recovery_us,
             reason: worst.map(|finding| (finding.checker.to_owned(), finding.message.clone())),
             wrong: judgement
                 .findings
@@ -111,9 +116,9 @@ impl RunSummary {
 /// Whether a run is counted.
 type Counted = fn(&RunSummary) -> bool;
 
-/// Writes the counts for campaigns: each kind of failure, with its first seed.
+/// Writes the counts for campaigns: each kind of failure, and the extended runs, with the first seed of each.
 pub(super) fn write_counts(path: &Path, summaries: &[RunSummary], took: f64) -> Result<(), String> {
-    let rows: [(&str, Counted); 7] = [
+    let rows: [(&str, Counted); 8] = [
         ("invalid", |run| run.validity == Validity::Invalid),
         ("unknown", |run| run.validity == Validity::Unknown),
         ("apart", |run| run.validity == Validity::Invalid && run.is_limit),
@@ -121,6 +126,7 @@ pub(super) fn write_counts(path: &Path, summaries: &[RunSummary], took: f64) -> 
         ("talk", RunSummary::kept_sending),
         ("storm", RunSummary::storms),
         ("other", |run| !run.wrong.is_empty() && !run.differs() && !run.kept_sending() && !run.storms()),
+        ("extended", |run| run.is_extended),
     ];
 
     let kills: usize = summaries.iter().map(|run| run.kills).sum();
@@ -187,6 +193,15 @@ pub(super) fn summary(summaries: &[RunSummary], took: f64) -> String {
         let _ = writeln!(
             text,
             "{limits} of the invalid runs met a documented limit of membership changes, wrong clocks or full stores"
+        );
+    }
+
+    let mut extended = summaries.iter().filter(|run| run.is_extended).peekable();
+    if let Some(seed) = extended.peek().map(|first| first.seed) {
+        let _ = writeln!(
+            text,
+            "In {} of the runs, nodes sent for longer than estimated, so the recovery time was extended; first with seed {seed}",
+            extended.count()
         );
     }
 

@@ -565,3 +565,21 @@ fn nodes_that_never_go_quiet_are_noisy_after_a_long_recovery() {
     assert!(out.contains("the recovery time was extended to 1200 s"), "{out}");
     assert!(out.contains("still sending more than 600.0 s"), "{out}");
 }
+
+#[test]
+fn the_summary_counts_the_runs_whose_recovery_time_was_extended() {
+    let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("extended.summary");
+    // With space for only four values, n1 keeps its peer sending.
+    for (max_values, extended) in [(4, 2), (1_000, 0)] {
+        let command = format!(
+            "sim --node-count 2 --rate 20 --time-limit 2 --writers 1 --ignore final-state,convergence,set-full \
+             --seeds 2 --summary extended.summary --node-for n1=--max-values={max_values}"
+        );
+
+        let (_, out, err) = crate::cli::lab(&command.split_whitespace().collect::<Vec<_>>());
+
+        assert_eq!(out.contains("In 2 of the runs, nodes sent for longer than estimated"), extended > 0, "{out}{err}");
+        let counts = std::fs::read_to_string(&file).unwrap();
+        assert!(counts.contains(&format!("\nextended {extended}\n")), "{counts}");
+    }
+}
