@@ -1,4 +1,4 @@
-//! The campaigns of real processes judge the present programs.
+//! The campaigns judge the present programs, and fail when they should.
 
 use std::fs;
 use std::path::Path;
@@ -23,4 +23,17 @@ fn a_campaign_does_not_reuse_the_verdicts_in_its_folder() {
         let table = String::from_utf8_lossy(&output.stdout);
         assert!(!output.status.success() && table.contains(summary), "{name}: {table}");
     }
+}
+
+#[test]
+fn the_short_campaign_fails_if_many_valid_runs_were_extended() {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/campaigns/simulation/short");
+    // This lab accepts every command, and reports one extended run in the summary, which is its third argument.
+    let lab = Path::new(env!("CARGO_TARGET_TMPDIR")).join("extending-lab");
+    fs::write(&lab, "echo 'extended 1' >\"$3\"\n").unwrap();
+
+    let output = Command::new(script).arg("sim").env("LAB", format!("sh {}", lab.display())).output().unwrap();
+
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("runs needed an extended recovery time"), "{error}");
 }
