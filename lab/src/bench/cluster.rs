@@ -199,6 +199,9 @@ impl Cluster {
             member.first_us = now;
         }
 
+        if let Some(carried) = carried {
+            self.holdings.note_writes(to, carried);
+        }
         if member.paused_us.is_some() {
             member.waiting.extend(carried.cloned());
             self.arriving.push_back(None);

@@ -12,7 +12,8 @@ use crate::settings::{Micros, Planned, SECOND, Settings, Workload};
 use crate::trace::{Death, NEVER};
 use crate::workload::Effect;
 
-use super::observe::{DotRange, Observed, Rows};
+use super::observe::{Dot, DotRange, MapEntry, Observed, Rows};
+use super::tombstones::Tombstones;
 
 /// Data received from peers is durable after this time, if the disk is healthy.
 const DURABILITY_LAG_US: Micros = SECOND;
@@ -30,6 +31,8 @@ pub(super) struct Carried {
     ranges: Vec<(EpochId, DotRange)>,
     /// If the ranges are not visible: for each epoch, the length of the prefix of its acknowledged operations.
     counts: Vec<(EpochId, usize)>,
+    entries: Vec<MapEntry>,
+    purged: Vec<Dot>,
     is_level_1: bool,
 }
 
@@ -42,6 +45,7 @@ impl Carried {
     pub(super) fn only(&self, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) -> Self {
         let mut carried = self.clone();
         carried.values.retain(|value| values(*value));
+        carried.entries.retain(|MapEntry { dot, .. }| dot.seq <= frontier(dot.node, dot.epoch));
         carried.ranges.retain_mut(|(_, range)| {
             range.to = range.to.min(frontier(range.node, range.incarnation));
             range.shown = range.shown.min(range.to);
@@ -127,6 +131,16 @@ impl Epoch {
     }
 }
 
+/// An acknowledged deletion.
+#[derive(Clone, Copy, Debug)]
+struct Deletion {
+    key: u64,
+    stamp_us: u64,
+    epoch: EpochId,
+    /// Its index in [`Epoch::changes`].
+    place: usize,
+}
+
 /// A value that a client added.
 #[derive(Clone, Debug)]
 struct TrackedValue {
@@ -172,6 +186,10 @@ pub(super) struct Holdings {
     incarnation: Vec<Option<u64>>,
     /// For each node and each epoch that it has heard of: the changes that the node is known to store.
     knows: Vec<HashMap<EpochId, ProgressLog>>,
+    /// The deletions that some node is known to store.
+    deletions: Vec<Deletion>,
+    /// For each node, the values and tombstones that have reached it.
+    tombstones: Vec<Tombstones>,
     /// When each node last lost data in a crash; 0 for never.
     died_us: Vec<Micros>,
     /// Operations that only a departed node was known to store. Another node must have them, but the lab cannot see
@@ -198,6 +216,8 @@ impl Holdings {
             continues_epoch: vec![false; settings.seats()],
             incarnation: vec![None; settings.seats()],
             knows: vec![HashMap::new(); settings.seats()],
+            deletions: Vec::new(),
+            tombstones: vec![Tombstones::default(); settings.seats()],
             died_us: vec![0; settings.seats()],
             handed_over: Vec::new(),
             is_level_1: vec![false; settings.seats()],
@@ -273,6 +293,13 @@ impl Holdings {
         all.binary_search_by_key(&value, |tracked| tracked.value)
     }
 
+    /// Records that a node may store the writes in a message, because it has sent it or may have accepted it.
+    pub(super) fn note_writes(&mut self, node: usize, carried: &Carried) {
+        for write in carried.entries.iter().filter(|entry| entry.deleted_us.is_none()) {
+            self.tombstones[node].note_value(write.key);
+        }
+    }
+
     /// Records that a node received a message's contents.
     pub(super) fn note_received(&mut self, to: usize, carried: &Carried, now: Micros) {
         // A node at level 1 drops messages of level 0, and a message of level 1 makes its receiver switch.
@@ -299,6 +326,7 @@ impl Holdings {
             progress.set(Prefix { count: known.count.max(*count), ..known }, now, self.durability_lag_us);
         }
 
+        self.tombstones[to].note_received(&carried.entries, &carried.purged, now);
         for value in &carried.values {
             self.note_received_value(to, *value, now);
         }
@@ -336,7 +364,10 @@ impl Holdings {
             tracked.sent = true;
         }
 
-        let mut carried = Carried { values: seen.values, is_level_1: seen.is_level_1, ..Carried::default() };
+        let Observed { values, entries, purged, is_level_1, .. } = seen;
+        let mut carried = Carried { values, entries, purged, is_level_1, ..Carried::default() };
+        self.note_writes(from, &carried);
+
         let Some(epoch) = self.epoch[from] else { return carried };
         self.note_epoch_name(from, epoch, seen.incarnation, &seen.own_rows);
         if self.tracks_values {
@@ -403,6 +434,14 @@ impl Holdings {
             epoch.changes.push(op.index);
             let progress = self.knows[op.node].entry(own).or_default();
             progress.0 = vec![(0, Prefix { count: epoch.changes.len(), ..progress.latest() })];
+
+            if let (&Call::Delete(key), &Answer::Stamp(stamp_us)) = (&op.call, answer) {
+                self.deletions.push(Deletion { key, stamp_us, epoch: own, place: epoch.changes.len() - 1 });
+                self.tombstones[op.node].note_own_deletion(key, stamp_us);
+            }
+        }
+        if let Call::Write { key, .. } = op.call {
+            self.tombstones[op.node].note_value(key);
         }
 
         if let Answer::Elements(values) = answer {
@@ -445,6 +484,7 @@ impl Holdings {
         for (epoch, progress) in &mut self.knows[node] {
             progress.limit_to(frontiers[*epoch]);
         }
+        self.tombstones[node].limit_to(frontier);
     }
 
     /// Accounts for a suspension, during which nothing became durable.
@@ -460,6 +500,9 @@ impl Holdings {
             delay(&mut tracked.since[node]);
         }
         for (at, _) in self.knows[node].values_mut().flat_map(|progress| &mut progress.0) {
+            delay(at);
+        }
+        for at in self.tombstones[node].arrivals() {
             delay(at);
         }
     }
@@ -524,6 +567,7 @@ impl Holdings {
         self.epoch[node] = None;
         self.continues_epoch[node] = false;
         self.is_level_1[node] = false;
+        self.tombstones[node] = Tombstones::default();
 
         let death = self.forget(node, now, |_| false, |progress| *progress = ProgressLog::default());
         self.knows[node].clear();
@@ -536,6 +580,7 @@ impl Holdings {
     }
 
     fn forget_after(&mut self, node: usize, until: Micros, now: Micros) -> Death {
+        self.tombstones[node].forget_after(until);
         self.forget(node, now, |since| since <= until, |progress| progress.forget_after(until))
     }
 
@@ -568,9 +613,39 @@ impl Holdings {
             }
         }
 
+        self.lose_skipped_deletions(&mut death);
+
         death.unsent.sort_unstable();
         death.undelivered.sort_unstable();
         death
+    }
+
+    /// Adds to `death` the deletions of which the remaining nodes have only a skip, beside the deleted value.
+    fn lose_skipped_deletions(&mut self, death: &mut Death) {
+        let mut remaining = Vec::new();
+        for deletion in std::mem::take(&mut self.deletions) {
+            let epoch = &self.epochs[deletion.epoch];
+            let covers = |node: &usize| {
+                let progress = self.knows[*node].get(&deletion.epoch);
+                progress.is_some_and(|progress| epoch.acknowledged_to(progress.latest()) > deletion.place)
+            };
+            let has_only_skip = |node: usize| {
+                self.is_level_1[node] && self.tombstones[node].has_missed(deletion.key, deletion.stamp_us)
+            };
+
+            // If no node covers the deletion, `lose_changes` has reported it.
+            let mut covering = (0..self.knows.len()).filter(covers).peekable();
+            if covering.peek().is_none() {
+                continue;
+            }
+
+            if covering.all(has_only_skip) {
+                death.undelivered.push(epoch.changes[deletion.place]);
+            } else {
+                remaining.push(deletion);
+            }
+        }
+        self.deletions = remaining;
     }
 
     /// Adds to `death` the changes that no node stores any more, now that one node has lost the prefix `known`.
@@ -599,7 +674,9 @@ impl Holdings {
 
 #[cfg(test)]
 mod tests {
+    use super::super::observe::inspect_message;
     use super::*;
+    use crate::history::{Outcome, Phase};
 
     #[test]
     fn a_delivered_change_that_was_not_stored_dies_with_its_author() {
@@ -650,5 +727,137 @@ mod tests {
 
         let death = holdings.kill(0, 2 * SECOND);
         assert_eq!([death.undelivered, death.unsent].concat(), [2, 3, 4]);
+    }
+
+    /// The operations of n0 in [`Pair`], by their index.
+    const WRITE: usize = 0;
+    const DELETION: usize = 1;
+    const LATER_WRITE: usize = 2;
+
+    /// The entries of these operations in a message.
+    const VALUE: &str = r#"0, ["w", "k5", 1, 100]"#;
+    const TOMBSTONE: &str = r#"0, [1], ["d", "k5", 200]"#;
+    /// Both earlier dots are skipped, because n0 has purged the tombstone.
+    const SKIP: &str = r#"0, ["!", 2, 2], [2], ["w", "k6", 1, 300]"#;
+
+    /// Two nodes with disks. n0 writes k5, deletes it and writes k6, and n1 receives its messages.
+    struct Pair {
+        holdings: Holdings,
+        /// The field `inc` of the messages, which has the feature level.
+        inc: &'static str,
+    }
+
+    impl Pair {
+        fn new(inc: &'static str) -> Self {
+            let settings = Settings { workload: Workload::Churn, nodes: 2, has_disks: true, ..Settings::default() };
+            let mut pair = Self { holdings: Holdings::new(&settings), inc };
+            pair.holdings.start(0);
+            pair.holdings.start(1);
+
+            pair.acknowledge(WRITE, Call::Write { key: 5, value: 1 }, 100);
+            pair.acknowledge(DELETION, Call::Delete(5), 200);
+            pair.acknowledge(LATER_WRITE, Call::Write { key: 6, value: 1 }, 300);
+            pair
+        }
+
+        fn at_level_1() -> Self {
+            Self::new("[7, 1, 0]")
+        }
+
+        fn acknowledge(&mut self, index: usize, call: Call, stamp_us: u64) {
+            let answer = Answer::Stamp(stamp_us);
+            let outcome = Outcome::Ok { answer: answer.clone() };
+            let op =
+                Op { index, client: 0, node: 0, phase: Phase::Main, call, invoked_us: 0, completed_us: 0, outcome };
+            self.holdings.note_acknowledged(&op, &answer, 0, 0);
+
+            // The digest shows which dot the operation has.
+            self.send(index + 1, "0");
+        }
+
+        fn send(&mut self, frontier: usize, chunk: &str) -> Carried {
+            let body = format!(r#""inc": {}, "digest": {{"n0@7": {frontier}}}, "data": [["n0@7", {chunk}]]"#, self.inc);
+            let line = format!(r#"{{"src": "n0", "dest": "n1", "body": {{"type": "gossip", {body}}}}}"#);
+            self.holdings.note_sent(0, inspect_message(line.as_bytes(), false, false))
+        }
+
+        fn deliver(&mut self, chunk: &str, second: Micros) {
+            let carried = self.send(3, chunk);
+            self.holdings.note_writes(1, &carried);
+            self.holdings.note_received(1, &carried, second * SECOND);
+        }
+
+        /// The operations that are lost if n1 learns of the last write, and n0 then stays dead.
+        fn lost_with_author(mut self) -> Vec<usize> {
+            self.deliver(SKIP, 20);
+            let death = self.holdings.lose(0, 30 * SECOND);
+            [death.unsent, death.undelivered].concat()
+        }
+    }
+
+    #[test]
+    fn a_deletion_dies_with_its_last_holder_if_the_others_have_the_value_and_only_a_skip() {
+        let mut pair = Pair::at_level_1();
+        pair.deliver(VALUE, 1);
+        pair.deliver(TOMBSTONE, 10);
+
+        // n1 crashes before it has saved the tombstone.
+        pair.holdings.kill(1, 10 * SECOND);
+
+        assert_eq!(pair.lost_with_author(), [DELETION]);
+    }
+
+    #[test]
+    fn a_tombstone_that_follows_its_skip_is_ignored() {
+        let mut pair = Pair::at_level_1();
+        pair.deliver(VALUE, 1);
+
+        pair.deliver(SKIP, 5);
+        pair.deliver(TOMBSTONE, 10);
+
+        assert_eq!(pair.lost_with_author(), [DELETION]);
+    }
+
+    #[test]
+    fn a_tombstone_that_was_delivered_but_not_stored_does_not_count() {
+        let mut pair = Pair::at_level_1();
+        pair.deliver(VALUE, 1);
+        pair.deliver(TOMBSTONE, 10);
+
+        // n1 has dropped the second message, which had waited during a suspension.
+        pair.holdings.stores_only(1, |_| false, |_, _| 1);
+
+        assert_eq!(pair.lost_with_author(), [DELETION]);
+    }
+
+    #[test]
+    fn a_saved_tombstone_survives_its_author() {
+        let mut pair = Pair::at_level_1();
+        pair.deliver(VALUE, 1);
+        pair.deliver(TOMBSTONE, 10);
+
+        let crash = pair.holdings.kill(1, 15 * SECOND);
+
+        assert_eq!(crash.undelivered, [0; 0]);
+        assert_eq!(pair.lost_with_author(), [0; 0]);
+    }
+
+    #[test]
+    fn a_skip_is_enough_for_a_node_without_the_value() {
+        let never_had_it = Pair::at_level_1();
+        let mut has_lost_it = Pair::at_level_1();
+        has_lost_it.deliver(VALUE, 1);
+        has_lost_it.holdings.lose(1, 2 * SECOND);
+
+        assert_eq!(never_had_it.lost_with_author(), [0; 0]);
+        assert_eq!(has_lost_it.lost_with_author(), [0; 0]);
+    }
+
+    #[test]
+    fn a_skip_excuses_no_deletion_at_level_0() {
+        let mut pair = Pair::new("7");
+        pair.deliver(VALUE, 1);
+
+        assert_eq!(pair.lost_with_author(), [0; 0]);
     }
 }

@@ -32,6 +32,7 @@ mod stages;
 mod startup;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod topology;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
