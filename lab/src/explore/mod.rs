@@ -361,13 +361,18 @@ pub fn rule_name(rule: Rule) -> String {
     format!("{rule:?}")
 }
 
+/// Compares two names of rules, ignoring case and hyphens.
+pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
+    let plain = |name: &str| name.replace(['-', '_'], "").to_ascii_lowercase();
+    plain(one) == plain(other)
+}
+
 /// Looks up a rule by name, ignoring case and hyphens.
 ///
 /// # Errors
 /// The name is unknown. The message lists the valid names.
 pub fn rule_named(name: &str) -> Result<Rule, String> {
-    let plain = |name: &str| name.replace(['-', '_'], "").to_ascii_lowercase();
-    let found = Rule::ALL.into_iter().find(|rule| plain(&rule_name(*rule)) == plain(name));
+    let found = Rule::ALL.into_iter().find(|rule| is_same_name(&rule_name(*rule), name));
     found.ok_or_else(|| {
         let names: Vec<String> = Rule::ALL.into_iter().map(rule_name).collect();
         format!("unknown rule \"{name}\"; the rules are {}", names.join(", "))

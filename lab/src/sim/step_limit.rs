@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn run_ends_at_the_limit_and_is_invalid() {
         let settings = Settings { nodes: 2, concurrency: 2, ..Settings::default() };
-        let mut sim = Sim::new(Bench::new(settings), &Program::default()).unwrap();
+        let mut sim = Sim::new(Bench::new(settings), &Program::default(), crate::sim::Tombstones::Kept).unwrap();
         sim.step_limit.counts[1].steps = 2 * BASE_STEPS;
 
         sim.run();

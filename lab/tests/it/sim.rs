@@ -425,6 +425,23 @@ fn full_stores_are_a_documented_limit_only_with_tombstones_at_level_0() {
     assert!(!is_documented_limit(12, 1), "the live keys do not fit");
 }
 
+#[test]
+fn simulated_nodes_keep_tombstones_unless_that_is_disabled() {
+    let purges = |without: &str| {
+        let summary = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("kept-tombstones.txt");
+        let command =
+            format!("sim -w kv --delete-share 0.5 --keys 3 --time-limit 2 --summary kept-tombstones.txt{without}");
+        let (status, out, err) = crate::cli::lab(&command.split(' ').collect::<Vec<_>>());
+        assert_eq!(status, Some(0), "{out}{err}");
+
+        let summary = std::fs::read_to_string(summary).unwrap();
+        summary.lines().find_map(|line| line.strip_prefix("rare-tombstone-forgotten ")).unwrap().parse::<u64>().unwrap()
+    };
+
+    assert_eq!(purges(""), 0);
+    assert!(purges(" --without kept-tombstones") > 0);
+}
+
 /// The staging buffer must hold the evictions that one message causes.
 #[test]
 #[ignore = "slow; the gate runs it"]

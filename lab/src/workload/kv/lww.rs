@@ -136,12 +136,16 @@ fn check_latest_wins(view: &View<'_>, found: &mut Found) {
 
     let mut lost = BTreeMap::new();
     let mut known_limit = BTreeMap::new();
+    let may_have_purged = !view.trace.journeys.has_purged_nothing;
     for op in view.closing() {
         let Some(read @ Read { key, winner }) = Read::of(op) else { continue };
         let Some(&write) = latest.get(&key) else { continue };
         let is_outdated = match winner {
             None => !write.is_deletion() && !may_be_deleted(view, key, write.op),
-            Some(winner) => winner.stamp < write.stamp && !follows_deletion(view, key, winner.value, write.op),
+            Some(winner) => {
+                let is_written_after_purge = || may_have_purged && follows_deletion(view, key, winner.value, write.op);
+                winner.stamp < write.stamp && !is_written_after_purge()
+            }
         };
         if !is_outdated {
             continue;
@@ -155,7 +159,8 @@ fn check_latest_wins(view: &View<'_>, found: &mut Found) {
             write.describe(),
             view.time(write.op.completed_us)
         );
-        let keys = if write.is_deletion() && missed_a_member(view, write.op) { &mut known_limit } else { &mut lost };
+        let is_purged_too_soon = may_have_purged && write.is_deletion() && missed_a_member(view, write.op);
+        let keys = if is_purged_too_soon { &mut known_limit } else { &mut lost };
         keys.entry(key).or_insert(Example::of(text, [write.op.index, op.index]));
     }
 
@@ -395,6 +400,33 @@ mod tests {
         };
         assert_eq!(rule(400, 0), (super::DELETED_DURING_TURNOVER, true));
         assert_eq!([rule(250, 0), rule(400, 1), rule(3_000, 0)], [("outdated-winner", false); 3]);
+    }
+
+    #[test]
+    fn missed_member_excuses_no_resurrected_key_if_nothing_was_purged() {
+        let mut run = deleted_and_ends_with(&Answer::Value(6, 12));
+        run.kill(0, 1_000, &[], &[]);
+        run.trace.journeys.unknown_members.push((400_000, 0));
+
+        run.trace.journeys.has_purged_nothing = true;
+
+        assert_eq!(run.diagnostic("lww").rule, "outdated-winner");
+    }
+
+    #[test]
+    fn write_from_a_slow_clock_survives_an_earlier_deletion_only_after_a_purge() {
+        let mut run = Run::new(Workload::Kv, 2);
+        run.settings.clocks_us = vec![(1, -1_000_000)];
+        run.ok(0, 100, 101, Call::Delete(1), Answer::Stamp(20));
+        write(&mut run, 1, 6_000, 5, 10);
+        for node in 0..2 {
+            run.ok(node, 20_600, 20_601, Call::KvRead(1), Answer::Value(5, 10));
+        }
+        run.is_silent("lww");
+
+        run.trace.journeys.has_purged_nothing = true;
+
+        assert_eq!(run.diagnostic("lww").rule, "outdated-winner");
     }
 
     #[test]
