@@ -653,8 +653,8 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
 
             let mut contents = SliceSink::new(self.buffer.get_mut(HEAD..).unwrap_or_default());
             let Some(batch) = self.member.poll_persist(now, &mut contents).map_err(|_| NotWritten::NoSpace)? else {
-                // An empty batch moves the log past the end of a page, so that the next start need not skip ahead.
-                let needs_padding = self.log.is_at_page_end() && self.log.has_space(BUFFER);
+                // An empty batch shows that the last page is not lost, so that the next start need not skip ahead.
+                let needs_padding = self.log.could_hide_lost_page() && self.log.has_space(BUFFER);
                 if !needs_padding || has_padded {
                     return Ok(());
                 }

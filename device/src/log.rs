@@ -14,6 +14,8 @@ mod enlarge;
 mod open;
 mod reader;
 
+use core::ops::Range;
+
 use embedded_storage::nor_flash::NorFlash;
 
 pub(crate) use open::OtherData;
@@ -85,6 +87,8 @@ pub(crate) struct Log<F> {
     uses_margin: bool,
     /// Whether nothing was ever written.
     is_blank: bool,
+    /// See [`Log::could_hide_lost_page`].
+    is_last_page_blank: bool,
 }
 
 impl<F: NorFlash> Log<F> {
@@ -100,6 +104,7 @@ impl<F: NorFlash> Log<F> {
             copies_due: 0,
             uses_margin: false,
             is_blank: false,
+            is_last_page_blank: false,
         }
     }
 
@@ -137,10 +142,25 @@ impl<F: NorFlash> Log<F> {
         self.copies_due = self.copies_due.max(1);
     }
 
-    /// Whether the log ends with a page. The next start could not tell that from the loss of the following page.
-    pub(crate) fn is_at_page_end(&self) -> bool {
+    /// Whether the page in which the log continues looks erased. The last batch then ends with the previous page, or
+    /// with bytes of all ones. A start cannot tell that from the loss of a page that had later batches.
+    pub(crate) fn could_hide_lost_page(&self) -> bool {
         // With pages no longer than an empty batch, that cannot be avoided.
-        F::ERASE_SIZE > Self::aligned(HEAD) && self.offset.is_multiple_of(F::ERASE_SIZE)
+        F::ERASE_SIZE > Self::aligned(HEAD) && self.is_last_page_blank
+    }
+
+    /// Records the offset after the last batch.
+    fn set_end(&mut self, offset: usize) {
+        self.offset = offset;
+        self.is_last_page_blank = self.is_erased(offset - offset % F::ERASE_SIZE..offset);
+    }
+
+    /// Whether these offsets of the current bank read as erased.
+    // Not inlined, so that the reader's block is released on return.
+    #[inline(never)]
+    fn is_erased(&mut self, offsets: Range<usize>) -> bool {
+        let addresses = self.address(offsets.start)..self.address(offsets.end);
+        Reader::new(&mut self.flash).is_blank(addresses)
     }
 
     /// Has the state copied to both banks, so that no damage to one of them can lead back to an earlier state.
@@ -164,7 +184,10 @@ impl<F: NorFlash> Log<F> {
             let from = self.address(page * F::ERASE_SIZE) as u32;
             self.flash.erase(from, from + F::ERASE_SIZE as u32).map_err(|_| NotWritten::Flash)?;
         }
-        Ok(())
+
+        // Some chips cannot report a failed erase, and the next start would take the remains for damage.
+        let is_erased = self.is_erased(0..self.bank_bytes());
+        if is_erased { Ok(()) } else { Err(NotWritten::Flash) }
     }
 
     /// Activates the current bank, which must contain all needed batches.
@@ -199,7 +222,7 @@ impl<F: NorFlash> Log<F> {
         put_words(head, [number, len as u32, checksum(number, batch)]);
 
         self.write(self.offset, bytes)?;
-        self.offset += padded_len;
+        self.set_end(self.offset + padded_len);
         Ok(())
     }
 

@@ -72,11 +72,11 @@ impl<F: NorFlash> Log<F> {
 
             log.active = bank;
             log.bank = bank;
-            log.offset = end - bank * size;
+            log.set_end(end - bank * size);
             log.mark = own_mark.or(other_mark).unwrap_or_default();
 
             // The log may have continued in a bank or a page that was lost.
-            let may_have_continued = may_have_successor || log.is_at_page_end();
+            let may_have_continued = may_have_successor || log.could_hide_lost_page();
             (is_first_bank || has_both_marks) && !is_torn && !may_have_continued
         } else {
             log.is_blank = banks.is_blank(other_data)?;

@@ -118,6 +118,39 @@ fn a_lost_page_or_bank_repeats_no_incarnation() {
     never_repeats(copies, i128::MAX);
 }
 
+#[test]
+fn a_lost_page_repeats_no_incarnation_if_the_last_intact_batch_ends_in_it() {
+    const WORD: usize = 8;
+    let mut hidden_losses = 0;
+
+    // The earlier starts and the size of the total move the ends of the batches across the end of the first page.
+    for (starts, total_bits) in (0..8).flat_map(|starts| (0..60).step_by(7).map(move |bits| (starts, bits))) {
+        let flash = Flash::new(4);
+        for _ in 0..starts {
+            run(&flash, 0).unwrap();
+        }
+
+        let mut place = None;
+        let mut board = open(flash.clone(), &mut place).unwrap();
+        board.update(LATER, Change::Add(1 << total_bits)).unwrap();
+        while flash.last_write().end <= PAGE {
+            add_one_by_one(&mut board, 1);
+        }
+
+        let (used, _) = run(&flash, 0).unwrap();
+        assert_eq!(used, starts + 2, "a start on an intact log should skip no incarnation");
+
+        let mut bytes = flash.bytes();
+        hidden_losses += usize::from(bytes[PAGE..PAGE + WORD] == [0xff; WORD]);
+        bytes[PAGE..2 * PAGE].fill(0xff);
+
+        let (next, _) = run(&Flash::of(bytes), 0).unwrap();
+        assert!(next > used, "{starts} starts, {total_bits} bits: incarnation {next} follows {used}");
+    }
+
+    assert!(hidden_losses > 0, "some batch should end with a word of the second page that looks erased");
+}
+
 /// Returns a chip that has these bytes, cut off or extended with blank pages.
 fn resized(bytes: &[u8], pages: usize) -> Flash {
     Flash::of(bytes.iter().copied().chain(std::iter::repeat(0xff)).take(pages * PAGE).collect())
@@ -351,6 +384,21 @@ fn a_board_carries_on_after_any_one_failed_write_or_erase() {
         assert!(board.poll(Now::monotonic_ms(120_000), &mut [0; 222]).is_some());
         // The second start skips no incarnation.
         assert_eq!(run(&flash, 0), Ok((2, 60)), "after {calls} calls");
+    }
+}
+
+#[test]
+fn a_board_starts_with_its_changes_after_an_erase_that_fails_without_an_error() {
+    const STARTS: u64 = 100;
+    // Both pages of both banks.
+    for erases in 0..4 {
+        let flash = Flash::new(4);
+        flash.weaken_erase_after(erases);
+
+        for start in 1..=STARTS {
+            assert_eq!(run(&flash, 1), Ok((start, start.into())), "after {erases} erases");
+        }
+        assert!(flash.erased_pages() > erases);
     }
 }
 

@@ -36,6 +36,8 @@ struct Chip {
     until_failure: Option<usize>,
     /// The same, for a power cut.
     until_cut: Option<usize>,
+    /// The number of erases that work before a single one leaves a bit at 0, and reports success.
+    until_weak_erase: Option<usize>,
 }
 
 impl Chip {
@@ -173,6 +175,11 @@ impl<const PAGE: usize, const WORD: usize> PagedFlash<PAGE, WORD> {
         self.0.borrow_mut().until_failure = Some(calls);
     }
 
+    /// Makes one erase leave a bit at 0 near the end of its page without an error, after `erases` more.
+    pub(crate) fn weaken_erase_after(&self, erases: usize) {
+        self.0.borrow_mut().until_weak_erase = Some(erases);
+    }
+
     /// Whether the power was cut, which stops the program.
     pub(crate) fn is_off(&self) -> bool {
         self.0.borrow().power == Some(0)
@@ -245,6 +252,11 @@ impl<const PAGE: usize, const WORD: usize> NorFlash for PagedFlash<PAGE, WORD> {
 
         chip.unreadable.retain(|at| !page.contains(at));
         chip.bytes[page].fill(0xff);
+
+        let is_weak = count_down(&mut chip.until_weak_erase);
+        if is_weak {
+            chip.bytes[to as usize - 1] = 0xfe;
+        }
         Ok(())
     }
 
