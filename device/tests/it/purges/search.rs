@@ -42,7 +42,10 @@ impl Setup {
 enum Outcome {
     AcceptsKeys,
     /// The boards together store more keys and tombstones than one table holds, so they cannot converge and purge.
-    Overcommitted,
+    Overcommitted {
+        /// How many of those slots their writers have not purged.
+        unpurged: usize,
+    },
 }
 
 struct Trial {
@@ -53,22 +56,26 @@ struct Trial {
     slots_at_switch_off: [Option<BTreeSet<usize>>; BOARDS],
     /// How many slots the boards have freed, and found occupied again after a start.
     returned_slots: usize,
-    next_key: usize,
+    /// The board that has created each key.
+    writer_of_key: Vec<usize>,
     random: u64,
 }
 
 impl Trial {
-    fn run(setup: Setup, seed: u64) -> Outcome {
-        let mut trial = Self {
+    fn new(setup: Setup, seed: u64) -> Self {
+        Self {
             setup,
             fleet: start_fleet(setup.events, setup.loss, seed),
             is_on: [true; BOARDS],
             slots_at_switch_off: Default::default(),
             returned_slots: 0,
-            next_key: 0,
+            writer_of_key: Vec::new(),
             random: reseed(seed),
-        };
+        }
+    }
 
+    fn run(setup: Setup, seed: u64) -> Outcome {
+        let mut trial = Self::new(setup, seed);
         for _ in 0..TURNS {
             trial.take_turn();
         }
@@ -83,6 +90,10 @@ impl Trial {
         next(&mut self.random) % bound
     }
 
+    fn next_key(&self) -> usize {
+        self.writer_of_key.len()
+    }
+
     fn map(&self, at: usize) -> &LwwMap<Jobs> {
         &self.fleet.device(at).member().store().map
     }
@@ -90,7 +101,7 @@ impl Trial {
     /// The keys that have a value or a tombstone on a board.
     fn occupied_slots(&self, at: usize) -> BTreeSet<usize> {
         let map = self.map(at);
-        (0..self.next_key).filter(|key| map.find(int(*key)).is_some()).collect()
+        (0..self.next_key()).filter(|key| map.find(int(*key)).is_some()).collect()
     }
 
     fn take_turn(&mut self) {
@@ -144,9 +155,11 @@ impl Trial {
                 return;
             }
 
+            let key = self.next_key();
+            self.writer_of_key.push(at);
+
             // A power cut may interrupt the write, and a pending change takes a slot that `room` does not show.
-            let _ = update(&mut self.fleet, at, write(self.next_key, 1));
-            self.next_key += 1;
+            let _ = update(&mut self.fleet, at, write(key, 1));
         }
     }
 
@@ -228,15 +241,22 @@ impl Trial {
 
         let all_slots: BTreeSet<_> = (0..BOARDS).flat_map(|at| self.occupied_slots(at)).collect();
         if all_slots.len() > KEYS {
-            return Outcome::Overcommitted;
+            let unpurged = all_slots.iter().filter(|key| !self.is_purged_by_writer(**key)).count();
+            return Outcome::Overcommitted { unpurged };
         }
 
         restart_all(&mut self.fleet);
-        for key in self.next_key..self.next_key + KEYS {
+        for key in self.next_key()..self.next_key() + KEYS {
             update(&mut self.fleet, GATEWAY, write(key, 1)).expect("the emptied store should accept keys");
         }
         self.fleet.radio.converge(RECOVERY_MS);
         Outcome::AcceptsKeys
+    }
+
+    /// Whether a key's writer has freed its slot, and no board shows a value for it.
+    fn is_purged_by_writer(&self, key: usize) -> bool {
+        let is_freed = self.map(self.writer_of_key[key]).find(int(key)).is_none();
+        is_freed && (0..BOARDS).all(|at| self.map(at).get(int(key)).is_none())
     }
 }
 
@@ -245,16 +265,45 @@ fn number(key: Value<'_>) -> usize {
     number as usize
 }
 
-/// Even with the guide's reserve, a board that misses two purges in a row can block the fleet. That takes hundreds of
-/// runs, whereas it is common without a reserve.
+/// The guide's reserve limits each writer to one share of the table, and leaves one more for old tombstones. It fails
+/// only if the boards that have missed purges keep more than that. Panics if a fleet is blocked for another reason.
+fn assert_blocked_only_by_missed_purges(outcome: Outcome, writers: usize) {
+    let Outcome::Overcommitted { unpurged } = outcome else { return };
+    let shares_of_writers = writers * (KEYS - advised_reserve(writers));
+    assert!(unpurged <= shares_of_writers, "{unpurged} keys exceed the writers' shares of {shares_of_writers}");
+}
+
+/// Whether the fleets that keep the guide's reserve are the few that `cargo test` runs by default.
+fn has_fixed_seeds() -> bool {
+    let is_varied = ["RUMORMILL_FIRST_SEED", "RUMORMILL_SEEDS"].iter().any(|name| std::env::var_os(name).is_some());
+    reseed(0) == 0 && !is_varied && !is_full()
+}
+
+/// How many of `runs` fleets may be blocked despite the reserve. At the rate in `docs/results.md`, chance exceeds this
+/// in fewer than one of a million searches.
+fn blocked_by_chance_max(runs: usize) -> usize {
+    const RATE: f64 = 1.0 / 300.0;
+
+    // The chance of at least k blocked fleets is at most (runs choose k) · RATE^k.
+    let mut chance = 1.0;
+    for blocked in 0..runs {
+        chance *= (runs - blocked) as f64 / (blocked + 1) as f64 * RATE;
+        if chance < 1e-6 {
+            return blocked;
+        }
+    }
+    runs
+}
+
 fn assert_rarely_blocked(outcomes_with_reserve: &[Outcome]) {
     let blocked = count_blocked(outcomes_with_reserve);
     let runs = outcomes_with_reserve.len();
-    assert!(blocked <= 2 + runs / 20, "{blocked} of {runs} fleets are blocked despite the guide's reserve");
+    let allowed = if has_fixed_seeds() { 0 } else { blocked_by_chance_max(runs) };
+    assert!(blocked <= allowed, "{blocked} of {runs} fleets are blocked despite the guide's reserve");
 }
 
 fn count_blocked(outcomes: &[Outcome]) -> usize {
-    outcomes.iter().filter(|outcome| **outcome == Outcome::Overcommitted).count()
+    outcomes.iter().filter(|outcome| **outcome != Outcome::AcceptsKeys).count()
 }
 
 #[test]
@@ -270,15 +319,42 @@ fn an_emptied_store_accepts_keys_after_sleep_and_power_cuts() {
 
         let outcome = Trial::run(setup, seed);
 
-        if outcome == Outcome::Overcommitted {
-            println!("Documented limit: the boards have filled their tables with different keys and tombstones");
-        }
         if keeps_reserve {
+            assert_blocked_only_by_missed_purges(outcome, writers);
             outcomes_with_reserve.push(outcome);
+        }
+        if outcome != Outcome::AcceptsKeys {
+            println!("Documented limit: the boards have filled their tables with different keys and tombstones");
         }
     }
 
     assert_rarely_blocked(&outcomes_with_reserve);
+}
+
+#[test]
+#[should_panic(expected = "exceed the writers' shares")]
+fn a_fleet_that_is_blocked_without_a_missed_purge_is_not_excused() {
+    const WRITERS: usize = 2;
+    // Together the writers exceed the table by two keys.
+    let mut trial = Trial::new(Setup::new(WRITERS, KEYS / WRITERS - 1, 0), 0);
+    trial.fleet.radio.partition(&[GATEWAY]);
+    for at in 0..WRITERS {
+        trial.create_keys(at, KEYS);
+    }
+    trial.end_faults();
+
+    let outcome = trial.empty_and_refill();
+
+    assert_blocked_only_by_missed_purges(outcome, WRITERS);
+}
+
+#[test]
+#[should_panic(expected = "9 of 180 fleets are blocked")]
+fn one_blocked_fleet_in_twenty_is_not_excused() {
+    let mut outcomes = [Outcome::AcceptsKeys; 180];
+    outcomes[..9].fill(Outcome::Overcommitted { unpurged: 0 });
+
+    assert_rarely_blocked(&outcomes);
 }
 
 /// Prints the table for `docs/results.md`.
@@ -295,6 +371,9 @@ fn a_reserve_of_keys_keeps_boards_from_blocking_each_other() {
             println!("| {writers} | {reserve} | {} of {runs} |", count_blocked(&outcomes));
 
             if reserve == advised {
+                for outcome in &outcomes {
+                    assert_blocked_only_by_missed_purges(*outcome, writers);
+                }
                 outcomes_with_reserve.extend(outcomes);
             }
         }
