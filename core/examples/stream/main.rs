@@ -1,5 +1,6 @@
 //! Three nodes broadcast far more messages than their storage could hold, over links that lose every fifth datagram.
-//! One of them is out of range for a while, and learns how many messages it has missed.
+//! One of them is out of range for a while, and learns how many messages it has missed. Later all lose power,
+//! and continue with nothing but their boot counters and their saved receivers.
 //!
 //! `window.rs` is the reusable part. This file stands in for the clock and the radio.
 
@@ -19,26 +20,44 @@ const FRAME_BYTES: usize = 222;
 const TICK_MS: u64 = 100;
 /// Each node sends one reading in this time.
 const READING_MS: u64 = 2_000;
-const READINGS: u32 = 300;
+/// The readings of each node between two power cuts.
+const READINGS: u32 = 150;
+const STARTS: u32 = 2;
 /// The last node is out of range during these readings.
 const ABSENCE: std::ops::Range<u32> = 100..120;
+
+type Inbox = Receiver<{ IDS.len() }, WINDOW>;
+
+/// What survives a power cut.
+#[derive(Clone, Copy)]
+struct Eeprom {
+    boot_counter: u64,
+    receiver: [u8; Inbox::BYTES],
+}
 
 struct Board {
     member: Member<Tiny>,
     sender: Sender<WINDOW>,
-    receiver: Receiver<{ IDS.len() }, WINDOW>,
+    receiver: Inbox,
+    eeprom: Eeprom,
     received: u32,
     missed: u32,
 }
 
 impl Board {
-    fn start(index: usize, now: Now) -> Result<Self, Box<dyn Error>> {
-        let config = Config { incarnation: 1, max_message_bytes: 1_024, ..Config::default() };
+    fn start(index: usize, mut eeprom: Eeprom, now: Now) -> Result<Self, Box<dyn Error>> {
+        eeprom.boot_counter += 1;
+        let config = Config { incarnation: eeprom.boot_counter, max_message_bytes: 1_024, ..Config::default() };
         let member = Member::join(config, IDS[index], IDS, now)?;
+        let receiver = Inbox::from_bytes(&eeprom.receiver).unwrap_or(Inbox::new());
 
-        // This is the cluster's first start. After a later one, a board waits for `may_overwrite` before this call.
-        let sender = Sender::resume(index, &member.store().map);
-        Ok(Self { member, sender, receiver: Receiver::new(), received: 0, missed: 0 })
+        // Here all boards start together, and none has data. Otherwise wait for `may_overwrite` before this call.
+        let sender = Sender::resume(index, &member);
+        Ok(Self { member, sender, receiver, eeprom, received: 0, missed: 0 })
+    }
+
+    fn save(&mut self) {
+        self.eeprom.receiver.copy_from_slice(self.receiver.as_bytes());
     }
 
     fn send(&mut self, reading: u32, now: Now) -> Result<(), Box<dyn Error>> {
@@ -94,9 +113,12 @@ impl Radio {
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let mut radio = Radio { now: Now::monotonic_ms(0), datagrams: 0, out_of_range: None };
-    let mut boards = [Board::start(0, radio.now)?, Board::start(1, radio.now)?, Board::start(2, radio.now)?];
+/// Starts all boards, lets them send their readings, and saves their receivers.
+fn run_until_power_cut(radio: &mut Radio, eeproms: &mut [Eeprom]) -> Result<(), Box<dyn Error>> {
+    let mut boards = Vec::new();
+    for (index, eeprom) in eeproms.iter().enumerate() {
+        boards.push(Board::start(index, *eeprom, radio.now)?);
+    }
 
     for reading in 1..=READINGS {
         for board in &mut boards {
@@ -108,9 +130,23 @@ fn main() -> Result<(), Box<dyn Error>> {
     radio.run(&mut boards, 60_000)?;
 
     let sent = READINGS * IDS.len() as u32;
-    for (id, board) in IDS.iter().zip(&boards) {
-        println!("of {sent} messages, {id} has received {} and missed {}", board.received, board.missed);
+    for (index, board) in boards.iter_mut().enumerate() {
+        println!("of {sent} messages, {} has received {} and missed {}", IDS[index], board.received, board.missed);
         assert_eq!(board.received + board.missed, sent);
+
+        board.save();
+        eeproms[index] = board.eeprom;
+    }
+    Ok(())
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let mut radio = Radio { now: Now::monotonic_ms(0), datagrams: 0, out_of_range: None };
+    // A receiver of all zeros is a new one.
+    let mut eeproms = [Eeprom { boot_counter: 0, receiver: [0; Inbox::BYTES] }; IDS.len()];
+
+    for _ in 0..STARTS {
+        run_until_power_cut(&mut radio, &mut eeproms)?;
     }
     Ok(())
 }

@@ -90,17 +90,34 @@ impl Fleet {
         self.cluster.with(at, |node, now| call(node.member_mut().unwrap(), now))
     }
 
-    /// Cuts a board's power and starts it again. Its inbox stands for a position that the program has saved.
+    /// Cuts a board's power and starts it again. The program has saved its receiver.
     fn restart(&mut self, at: usize) {
         let config = Config { durable: self.memory[at] == Memory::Disk, max_message_bytes: 1_024, ..Config::default() };
         self.cluster.crash(at);
         self.cluster.start(at, |seat| seat.node(config, Durable::LIMITS));
         self.with_member(at, Member::save_before_sending);
 
+        let receiver = &mut self.inboxes[at].receiver;
+        *receiver = Receiver::from_bytes(receiver.as_bytes()).unwrap();
+
         if let Some(sender) = self.senders.get_mut(at) {
             *sender = None;
         }
         self.end_input(at);
+    }
+
+    /// Cuts the power of these boards at the same time, and runs until the senders are ready.
+    fn restart_together(&mut self, boards: &[usize]) {
+        for at in boards {
+            self.cluster.crash(*at);
+        }
+        // The messages in flight would bring data back.
+        self.cluster.run_for_ms(1_000);
+
+        for at in boards {
+            self.restart(*at);
+        }
+        self.run_until(|fleet| fleet.senders.iter().all(Option::is_some));
     }
 
     /// What a board's program does after each input.
@@ -109,7 +126,7 @@ impl Fleet {
         if is_waiting {
             self.senders[at] = self.with_member(at, |member, now| {
                 let may_overwrite = member.may_overwrite(now, STAY_ON);
-                may_overwrite.then(|| Sender::resume(at, &member.store().map))
+                may_overwrite.then(|| Sender::resume(at, member))
             });
         }
 
@@ -298,6 +315,83 @@ fn a_diskless_sender_with_a_wall_clock_delivers_a_message_whose_number_it_has_us
 }
 
 #[test]
+fn a_clock_that_is_a_day_ahead_in_one_start_costs_no_message() {
+    const DAY_US: i64 = 86_400_000_000;
+    const ROUNDS: usize = 4;
+    let mut fleet = Fleet::start([Memory::RamOnly; BOARDS], Links::default(), 0);
+    let mut receiver = Receiver::<SENDERS, WINDOW>::new();
+    let mut received = Vec::new();
+    for at in 0..BOARDS {
+        fleet.cluster.set_clock(at, Some(0));
+    }
+
+    // The sender restarts before each message, and this receiver reads only once per window.
+    for start in 0..ROUNDS * WINDOW {
+        fleet.cluster.set_clock(0, Some(if start == 1 { DAY_US } else { 0 }));
+        fleet.restart_together(&[0]);
+        fleet.send_series(0, 1);
+
+        if start % WINDOW == WINDOW - 1 {
+            let map = &fleet.cluster.node(GATEWAY).member().unwrap().store().map;
+            received.extend(std::iter::from_fn(|| receiver.poll(map)).map(|message| message.payload));
+        }
+    }
+
+    assert_eq!(received, Vec::from_iter(0..(ROUNDS * WINDOW) as u32));
+}
+
+#[test]
+fn a_saved_receiver_returns_or_counts_each_message_after_all_boards_have_lost_their_data() {
+    const AWAY: usize = 1;
+    let mut fleet = Fleet::start([Memory::RamOnly; BOARDS], Links::default(), 0);
+
+    // Each series is shorter than the first, so its timestamps stay below those that the receivers have saved.
+    let mut missed = 0;
+    for sent in [5 * WINDOW, WINDOW, 3 * WINDOW + 1, 1] {
+        fleet.cluster.partition(&[AWAY]);
+        fleet.send_series(0, sent);
+        fleet.converge();
+        missed += sent.saturating_sub(WINDOW);
+
+        assert_eq!(fleet.inboxes[GATEWAY].payloads.len(), fleet.sent.len());
+        assert_eq!(fleet.inboxes[GATEWAY].missed, 0);
+        assert_eq!(fleet.inboxes[AWAY].payloads.len(), fleet.sent.len() - missed);
+        assert_eq!(fleet.inboxes[AWAY].missed, missed);
+
+        fleet.restart_together(&[0, 1, 2, GATEWAY]);
+    }
+}
+
+#[test]
+fn old_data_that_returns_after_a_power_cut_doubles_no_message() {
+    const KEEPER: usize = 1;
+    for sent_meanwhile in 1..=2 * WINDOW {
+        let mut fleet = Fleet::start([Memory::RamOnly; BOARDS], Links::default(), 0);
+        fleet.send_series(0, 3 * WINDOW);
+        fleet.cluster.partition(&[KEEPER]);
+        fleet.restart_together(&[0, 2, GATEWAY]);
+        fleet.send_series(0, sent_meanwhile);
+
+        // The old messages have higher timestamps, so they displace the new ones. `end_input` rejects a repetition.
+        fleet.converge();
+        fleet.send_series(0, 1);
+        fleet.restart_together(&[0]);
+        fleet.send_series(0, WINDOW);
+
+        assert_eq!(fleet.inboxes[GATEWAY].payloads.len(), fleet.sent.len(), "{sent_meanwhile} sent meanwhile");
+        assert_eq!(fleet.inboxes[GATEWAY].missed, 0, "{sent_meanwhile} sent meanwhile");
+    }
+}
+
+#[test]
+fn a_receiver_that_was_saved_with_another_window_is_refused() {
+    let saved = Receiver::<SENDERS, WINDOW>::new();
+
+    assert_eq!(saved.as_bytes().len(), Receiver::<SENDERS, WINDOW>::BYTES);
+    assert!(Receiver::<SENDERS, { 2 * WINDOW }>::from_bytes(saved.as_bytes()).is_none());
+}
+
+#[test]
 fn the_numbers_wrap_around() {
     let now = Now::monotonic_ms(0);
     let config = Config { incarnation: 1, max_message_bytes: 1_024, ..Config::default() };
@@ -312,7 +406,7 @@ fn the_numbers_wrap_around() {
     }
 
     // The first message is overwritten before the receiver polls.
-    let mut sender = Sender::<WINDOW>::resume(0, &member.store().map);
+    let mut sender = Sender::<WINDOW>::resume(0, &member);
     for payload in 0..=WINDOW as u32 {
         sender.send(payload, |change| member.update(now, change)).unwrap();
     }
