@@ -87,6 +87,8 @@ pub struct Stats {
     /// Incarnation numbers from peers rejected for being more than 100 years ahead of the wall clock.
     pub refused_sessions: u64,
     /// Times this node moved to a larger incarnation number after seeing its id with a number above its own.
+    /// A boot counter that lags causes this before [`Member::may_overwrite`](crate::Member::may_overwrite) is true. A
+    /// later increase means that another process is probably running with this node's id.
     pub sessions_taken: u64,
     /// Rumors dropped because the queue was full. Anti-entropy delivers their entries instead.
     pub rumors_forgotten: u64,

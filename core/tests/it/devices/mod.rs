@@ -6,6 +6,7 @@ mod parts;
 mod radio;
 mod restarts;
 mod sizes;
+mod stale_starts;
 mod storages;
 mod stream;
 mod waits;
