@@ -307,7 +307,8 @@ fn the_free_flash_reaches_0_before_a_write_is_rejected_and_returns_after_deletio
 fn may_create_key(device: &Node<Wide, Flash, BUFFER>) -> bool {
     const KEY_RESERVE: usize = Wide::LIMITS.keys / 2;
     let map = &device.member().store().map;
-    let has_slots = map.room() > KEY_RESERVE;
+    let pending = device.member().stats().staged as usize;
+    let has_slots = map.room() > KEY_RESERVE + pending;
     let has_flash = device.free_flash_bytes() > 8 * map.len();
     has_slots && has_flash
 }

@@ -151,16 +151,41 @@ impl Trial {
 
     fn create_keys(&mut self, at: usize, count: usize) {
         for _ in 0..count {
-            if self.map(at).room() <= self.setup.reserve {
+            // A pending change takes a slot that `room` does not show.
+            let pending = self.fleet.device(at).member().stats().staged as usize;
+            if self.map(at).room() <= self.setup.reserve + pending {
                 return;
             }
 
             let key = self.next_key();
             self.writer_of_key.push(at);
 
-            // A power cut may interrupt the write, and a pending change takes a slot that `room` does not show.
+            // A power cut may interrupt the write.
             let _ = update(&mut self.fleet, at, write(key, 1));
         }
+    }
+
+    /// Lets each writer create keys until it reaches the reserve, before any of them hears from another.
+    fn create_keys_concurrently(&mut self) {
+        for at in 0..self.setup.writers {
+            self.create_keys(at, KEYS);
+        }
+    }
+
+    /// Fills the writers' shares, and deletes the keys. Returns a board that still has their tombstones when the writers
+    /// have purged them.
+    fn run_until_writers_have_purged(&mut self) -> Option<usize> {
+        self.create_keys_concurrently();
+        self.fleet.radio.run_for_ms(RECOVERY_MS);
+        self.delete_keys(GATEWAY);
+
+        let writers = self.setup.writers;
+        while (0..writers).any(|at| !self.occupied_slots(at).is_empty()) {
+            self.fleet.radio.step(u64::MAX).expect("the writers should purge");
+        }
+        self.fleet.radio.run_for_ms(0);
+
+        (writers..BOARDS).find(|at| !self.occupied_slots(*at).is_empty())
     }
 
     /// Deletes all keys that a board stores.
@@ -273,14 +298,14 @@ fn assert_blocked_only_by_missed_purges(outcome: Outcome, writers: usize) {
     assert!(unpurged <= shares_of_writers, "{unpurged} keys exceed the writers' shares of {shares_of_writers}");
 }
 
-/// Whether the fleets that keep the guide's reserve are the few that `cargo test` runs by default.
+/// Whether a search runs only the few fleets that `cargo test` runs by default.
 fn has_fixed_seeds() -> bool {
     let is_varied = ["RUMORMILL_FIRST_SEED", "RUMORMILL_SEEDS"].iter().any(|name| std::env::var_os(name).is_some());
     reseed(0) == 0 && !is_varied && !is_full()
 }
 
-/// How many of `runs` fleets may be blocked despite the reserve. At the rate in `docs/results.md`, chance exceeds this
-/// in fewer than one of a million searches.
+/// How many of `runs` fleets may be blocked despite the reserve. Even at a rate of one in 300, which is more than
+/// `docs/results.md` measures, chance exceeds this in fewer than one of a million searches.
 fn blocked_by_chance_max(runs: usize) -> usize {
     const RATE: f64 = 1.0 / 300.0;
 
@@ -332,15 +357,35 @@ fn an_emptied_store_accepts_keys_after_sleep_and_power_cuts() {
 }
 
 #[test]
+fn a_board_that_misses_the_purge_of_two_shares_blocks_the_fleet_despite_the_reserve() {
+    const WRITERS: usize = 2;
+    let mut trial = Trial::new(Setup::new(WRITERS, advised_reserve(WRITERS), 0), 0);
+
+    // The boards purge in a random order, so it can take a few attempts until the writers are not the last.
+    let mut late_board = None;
+    for _ in 0..100 {
+        late_board = trial.run_until_writers_have_purged();
+        if late_board.is_some() {
+            break;
+        }
+    }
+    trial.switch_off(late_board.expect("some board should purge after the writers"));
+
+    trial.create_keys_concurrently();
+    trial.end_faults();
+    let outcome = trial.empty_and_refill();
+
+    assert_ne!(outcome, Outcome::AcceptsKeys);
+    assert_blocked_only_by_missed_purges(outcome, WRITERS);
+}
+
+#[test]
 #[should_panic(expected = "exceed the writers' shares")]
 fn a_fleet_that_is_blocked_without_a_missed_purge_is_not_excused() {
     const WRITERS: usize = 2;
     // Together the writers exceed the table by two keys.
     let mut trial = Trial::new(Setup::new(WRITERS, KEYS / WRITERS - 1, 0), 0);
-    trial.fleet.radio.partition(&[GATEWAY]);
-    for at in 0..WRITERS {
-        trial.create_keys(at, KEYS);
-    }
+    trial.create_keys_concurrently();
     trial.end_faults();
 
     let outcome = trial.empty_and_refill();
