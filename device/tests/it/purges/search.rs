@@ -264,10 +264,8 @@ impl Trial {
         }
         self.fleet.radio.run_for_ms(RECOVERY_MS);
 
-        let all_slots: BTreeSet<_> = (0..BOARDS).flat_map(|at| self.occupied_slots(at)).collect();
-        if all_slots.len() > KEYS {
-            let unpurged = all_slots.iter().filter(|key| !self.is_purged_by_writer(**key)).count();
-            return Outcome::Overcommitted { unpurged };
+        if let Some(outcome) = self.find_overcommitment() {
+            return outcome;
         }
 
         restart_all(&mut self.fleet);
@@ -276,6 +274,12 @@ impl Trial {
         }
         self.fleet.radio.converge(RECOVERY_MS);
         Outcome::AcceptsKeys
+    }
+
+    fn find_overcommitment(&self) -> Option<Outcome> {
+        let all_slots: BTreeSet<_> = (0..BOARDS).flat_map(|at| self.occupied_slots(at)).collect();
+        let unpurged = all_slots.iter().filter(|key| !self.is_purged_by_writer(**key)).count();
+        (all_slots.len() > KEYS).then_some(Outcome::Overcommitted { unpurged })
     }
 
     /// Whether a key's writer has freed its slot, and no board shows a value for it.
@@ -371,11 +375,13 @@ fn a_board_that_misses_the_purge_of_two_shares_blocks_the_fleet_despite_the_rese
     }
     trial.switch_off(late_board.expect("some board should purge after the writers"));
 
+    // All running boards get the new keys, so that the late board finds no peer with its own state.
     trial.create_keys_concurrently();
+    trial.fleet.radio.run_for_ms(RECOVERY_MS);
     trial.end_faults();
-    let outcome = trial.empty_and_refill();
 
-    assert_ne!(outcome, Outcome::AcceptsKeys);
+    assert!(!trial.fleet.radio.is_converged());
+    let outcome = trial.find_overcommitment().expect("the old tombstones and the new keys should exceed a table");
     assert_blocked_only_by_missed_purges(outcome, WRITERS);
 }
 
