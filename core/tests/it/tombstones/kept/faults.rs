@@ -2,9 +2,10 @@
 //! shows that it arranges its fault.
 
 use rumormill_core::{Options, Strategy, Value};
-use rumormill_sim::Condition;
+use rumormill_sim::{Condition, Delay};
+use serde_json::json;
 
-use super::{Nodes, options, with_disk, with_limits, write};
+use super::{KEPT, Nodes, options, with_disk, with_limits, write};
 
 const KEY: i64 = -1;
 const BUSY_KEY: i64 = -2;
@@ -106,4 +107,39 @@ fn a_late_write_of_a_dead_process_does_not_undo_a_deletion_on_a_restarted_node()
         nodes.settle();
         (0..2).all(|at| nodes.read(at, KEY).is_none())
     });
+}
+
+#[test]
+fn nodes_do_not_trade_repairs_while_a_repeated_deletion_waits_for_the_disk() {
+    const STALL_MS: u64 = 5_000;
+    let mut options = with_disk(options(Strategy::Relay));
+    options.config.gossip_interval_ms = Some(500);
+    let mut nodes = Nodes::new(3, options);
+    nodes.write(0, KEY, 1);
+    nodes.churn(0, 0..=KEPT as i64);
+    nodes.settle();
+
+    // After `n0` has reused dots, a peer can skip its write. `n1` then infers a deletion, and keeps that tombstone.
+    let sum = format!("{:016x}{:016x}", nodes.member(1).digest().vector, 0);
+    let body = json!({"type": "gossip", "inc": 1, "sum": sum, "data": [["n0@1", 0, [1]]]});
+    nodes.cluster.deliver(1, json!({"src": "n2", "dest": "n1", "body": body}).to_string().as_bytes()).unwrap();
+    assert_eq!(nodes.read(1, KEY), None);
+
+    nodes.cluster.with_disk(0, |disk| disk.set_condition(Condition::Stands));
+    nodes.cluster.links_mut().delay = Delay::Constant(1_000);
+    let deadline_us = nodes.cluster.now_us() + 60_000_000;
+    while nodes.member(0).stats().deleted_again == 0 {
+        nodes.cluster.step(deadline_us).expect("a repair brings the tombstone back");
+    }
+
+    let sent_before = nodes.cluster.counts().sent;
+    nodes.cluster.run_for_ms(STALL_MS);
+
+    // Repairs that answer each other send hundreds of messages, each with the whole state.
+    let sent = nodes.cluster.counts().sent - sent_before;
+    assert!(sent < STALL_MS / 100, "{sent} messages");
+
+    nodes.cluster.with_disk(0, |disk| disk.set_condition(Condition::Works));
+    nodes.settle();
+    assert!(nodes.cluster.is_converged() && nodes.read(0, KEY).is_none());
 }
