@@ -452,6 +452,11 @@ impl<S: Product> Gossip<S> {
         Learned { repair_begins, is_without_row, floor_us }
     }
 
+    /// Whether this node has refused an entry of this message, or of a recent one.
+    pub(crate) fn refuses_entries(&self, incoming: &Incoming) -> bool {
+        incoming.refused || self.shared.refuses(incoming.now)
+    }
+
     /// Opens the peer's send window if the message acknowledges the entries in flight.
     #[inline]
     fn update_send_window(&mut self, from: NodeIndex, header: &Header<'_>, now: Instant) {

@@ -90,9 +90,30 @@ fn nodes_agree_on_a_key_whose_deletion_is_too_far_ahead_although_writes_continue
     }
 }
 
+#[test]
+fn a_full_set_does_not_block_the_later_deletions_of_a_peer() {
+    for strategy in Strategy::ALL {
+        let config = Config { strategy, ..Config::default() };
+        let mut sim = Sim::with_limits(2, 1, CALM, config, Limits { values: 1, ..limits(2) });
+        write(&mut sim, WRITER, KEY);
+
+        // Each node takes the last place of its set, and from then on refuses the value of the other.
+        sim.broadcast(WRITER, 1);
+        sim.broadcast(RECEIVER, 2);
+        (0..100).for_each(|_| write(&mut sim, WRITER, Value::Text("busy")));
+        sim.run_for_ms(5_000);
+        assert!(sim.node(RECEIVER).store().map.get(KEY).is_some(), "{strategy:?}");
+
+        sim.with(WRITER, |node, now| node.update(now, Change::Delete { key: KEY })).unwrap();
+        sim.run_for_ms(5_000);
+
+        assert!(sim.node(RECEIVER).store().map.get(KEY).is_none(), "{strategy:?}");
+    }
+}
+
 /// A released node applies such a deletion on arrival, and a log can have it from that time.
 #[test]
-fn a_deletion_that_is_too_far_ahead_is_applied_only_if_its_sender_has_the_same_vector() {
+fn a_deletion_that_is_too_far_ahead_is_applied_once_its_sender_has_the_same_vector() {
     let mut one = One::new(config(1, Strategy::Rumor), &[]);
     one.join("n1", &["n1", "n2", "n3"]);
     one.receive("n3", r#""inc":6,"data":[["n3@6",0,["w","k",1,7]]],"msg_id":1"#);
