@@ -220,17 +220,22 @@ pub(super) fn hashes<H>(slots: &[Slot<H>], texts: &impl Texts<Handle = H>, secre
 impl SlotQueue {
     /// Appends a tombstone or free slot.
     pub(super) fn add<H>(&mut self, slots: &mut [Slot<H>], at: u32, era: u32) {
-        let last = self.last;
-        if let Some(place) = slots.get_mut(at as usize).and_then(Slot::place_mut) {
-            *place = Place { before: last, after: NONE, era };
-        }
-        if let Some(place) = slots.get_mut(last as usize).and_then(Slot::place_mut) {
-            place.after = at;
+        self.insert_after(slots, self.last, at, era);
+    }
+
+    /// Inserts a tombstone or free slot after the slot `before`, or at the start if that is [`NONE`].
+    pub(super) fn insert_after<H>(&mut self, slots: &mut [Slot<H>], before: u32, at: u32, era: u32) {
+        let after = match slots.get_mut(before as usize).and_then(Slot::place_mut) {
+            Some(place) => core::mem::replace(&mut place.after, at),
+            None => core::mem::replace(&mut self.first, at),
+        };
+        match slots.get_mut(after as usize).and_then(Slot::place_mut) {
+            Some(place) => place.before = at,
+            None => self.last = at,
         }
 
-        self.last = at;
-        if self.first == NONE {
-            self.first = at;
+        if let Some(place) = slots.get_mut(at as usize).and_then(Slot::place_mut) {
+            *place = Place { before, after, era };
         }
         self.len += 1;
     }

@@ -131,6 +131,27 @@ fn the_newest_tombstones_stay_and_older_ones_are_purged() {
 }
 
 #[test]
+fn the_oldest_tombstones_are_purged_first_after_a_catch_up() {
+    for strategy in Strategy::ALL {
+        let mut nodes = Nodes::new(3, options(strategy));
+        // The writers take turns, so no order of rows is the order of the deletions.
+        for key in 0..KEPT as i64 {
+            nodes.churn(key as usize % 2, [key]);
+        }
+        nodes.settle();
+        nodes.start(2, options(strategy));
+        nodes.settle();
+
+        nodes.churn(0, KEPT as i64..KEPT as i64 + 5);
+        nodes.settle();
+
+        let map = &nodes.member(2).store().map;
+        let purged: Vec<i64> = (0..KEPT as i64).filter(|key| map.stamp_us(Value::Int(*key)).is_none()).collect();
+        assert_eq!(purged, [0, 1, 2, 3, 4], "{strategy:?}");
+    }
+}
+
+#[test]
 fn a_large_store_keeps_1024_tombstones_even_of_the_longest_keys() {
     let mut options = options(Strategy::Rumor);
     options.limits = None;
