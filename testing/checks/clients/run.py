@@ -168,7 +168,8 @@ def main():
         wrong.append(f"listed or known, not both: {', '.join(sorted(listed ^ known_requests()))}")
     stats = re.search(r'"stats": (\{.*?\})', cases)
     counters = set(json.loads(stats[1])) if stats else set()
-    described = set(re.findall(r"///.*\n +pub (\w+):", (ROOT / "core/src/stats.rs").read_text()))
+    source = (ROOT / "core/src/stats.rs").read_text()
+    described = set(re.findall(r"///.*\n +pub (\w+):", source) + re.findall(r"/// `(\w+)`\.\n", source))
     if counters - described or not counters:
         wrong.append(f"undocumented counters: {', '.join(sorted(counters - described))}")
     # Words in capitals stand for parts that differ from case to case; FIELD is one name.
