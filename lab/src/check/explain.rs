@@ -1,5 +1,6 @@
 //! Evidence and causes that several checkers share.
 
+use std::collections::HashSet;
 use std::mem::discriminant;
 use std::ops::RangeInclusive;
 
@@ -31,6 +32,10 @@ pub(super) fn objection_of_lab(op: &Op) -> Option<&str> {
         Outcome::Info { why } if why.starts_with(Complaint::LAB_ONLY) => Some(why),
         Outcome::Ok { .. } | Outcome::Fail { .. } | Outcome::Info { .. } => None,
     }
+}
+
+fn is_request(body: &Value) -> bool {
+    !body["msg_id"].is_null() && body["in_reply_to"].is_null()
 }
 
 fn refusal(call: &ServiceCall) -> Evidence {
@@ -117,9 +122,7 @@ impl View<'_> {
             answered.any(|other| discriminant(&other.call) == discriminant(&op.call))
         };
         let is_related = carries(entry) || (entry.sent_us <= op.invoked_us + REACTION_US && has_handler());
-        let body = entry.json();
-        let is_request = !body["msg_id"].is_null() && body["in_reply_to"].is_null();
-        let waits = is_related && is_request && self.timed_out(op);
+        let waits = is_related && is_request(&entry.json()) && self.timed_out(op);
 
         let cause = format!(
             "{} waits for the reply to a request that never reached {}. Answer the client first, and retry in the \
@@ -150,9 +153,34 @@ impl View<'_> {
         op.timed_out(self.settings.timeout_us)
     }
 
-    /// Whether the network dropped a message during an operation, so that its node may have been waiting for a peer.
+    /// Whether an operation's node may have been waiting for a peer: a request that it sent for the operation got no
+    /// reply, and the network dropped a message meanwhile. That may be any message, because the peer may wait too.
     pub(super) fn may_wait_for_peer(&self, op: &Op) -> bool {
-        self.trace.dropped(op.invoked_us..=op.completed_us).next().is_some()
+        let period = op.invoked_us..=op.completed_us;
+        if self.trace.dropped(period.clone()).next().is_none() {
+            return false;
+        }
+
+        let node = Party::Server(op.node);
+        let mut unanswered = HashSet::new();
+        for (_, entry) in self.trace.journeys.log.during(period) {
+            if entry.from == node && self.may_be_sent_for(op, entry) {
+                let body = entry.json();
+                if is_request(&body) {
+                    unanswered.insert((entry.to, body["msg_id"].clone()));
+                }
+            } else if entry.to == node && self.trace.was_delivered(entry) {
+                unanswered.remove(&(entry.from, entry.json()["in_reply_to"].clone()));
+            }
+        }
+        !unanswered.is_empty()
+    }
+
+    /// Whether a message may serve an operation. Only the value of a set can be followed through the messages.
+    fn may_be_sent_for(&self, op: &Op, entry: &Logged) -> bool {
+        let Call::Add(value) = op.call else { return true };
+        let carries_value = entry.message.is_some_and(|at| self.trace.journeys.carried(at, value));
+        carries_value || entry.sent_us <= op.invoked_us + REACTION_US
     }
 
     /// The `topology` request that a complaint is about: the node has answered it wrongly, or not before it exited or

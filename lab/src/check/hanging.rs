@@ -148,16 +148,51 @@ mod tests {
         run.is_silent("availability");
     }
 
-    #[test]
-    fn a_hang_under_a_partition_is_a_mistake_unless_a_message_was_dropped_during_each_request() {
+    /// n1 leaves the broadcasts of 8 and 9 unanswered.
+    fn hang_under_a_partition() -> Run {
         let mut run = run_with_timeouts_at(&[1_000, 6_002]);
         run.settings.faults.kinds = vec![FaultKind::Partition];
         run.fault(500, FaultChange::Partition { cuts: 2 });
+        run
+    }
 
-        run.send(1_001, (1, 0), r#"{"message":8}"#, End::Cut);
+    #[test]
+    fn a_hang_under_a_partition_is_a_mistake_unless_the_node_waits_during_each_request() {
+        let mut run = hang_under_a_partition();
+
+        run.send(1_001, (1, 0), r#"{"msg_id":1}"#, End::Cut);
         assert_eq!(run.clause("availability").unwrap(), "n1 stopped answering `broadcast`");
 
-        run.send(6_003, (1, 0), r#"{"message":9}"#, End::Cut);
+        run.send(6_500, (1, 0), r#"{"message":9,"msg_id":2}"#, End::Cut);
         assert_eq!(run.clause("availability"), None);
+    }
+
+    #[test]
+    fn dropped_messages_for_which_the_node_does_not_wait_excuse_no_hang() {
+        for (link, body) in [
+            ((0, 1), r#"{"message":VALUE,"msg_id":1}"#),
+            ((1, 0), r#"{"message":VALUE}"#),
+            ((1, 0), r#"{"message":7,"msg_id":1}"#),
+        ] {
+            let mut run = hang_under_a_partition();
+            run.send(1_500, link, &body.replace("VALUE", "8"), End::Cut);
+            run.send(6_500, link, &body.replace("VALUE", "9"), End::Cut);
+
+            assert!(run.clause("availability").is_some(), "{link:?} {body}");
+        }
+    }
+
+    #[test]
+    fn a_node_waits_until_the_reply_arrives() {
+        for (reply, is_mistake) in [(End::Cut, false), (End::Arrived, true)] {
+            let mut run = hang_under_a_partition();
+            for at_ms in [1_001, 6_003] {
+                run.send(at_ms, (1, 0), r#"{"msg_id":1}"#, End::Arrived);
+                run.send(at_ms + 1, (0, 1), r#"{"in_reply_to":1}"#, reply);
+                run.send(at_ms + 2, (0, 1), "{}", End::Cut);
+            }
+
+            assert_eq!(run.clause("availability").is_some(), is_mistake);
+        }
     }
 }

@@ -186,7 +186,7 @@ mod tests {
             run
         };
         let mut partitioned = with_timeout();
-        partitioned.send(2_001, (0, 1), "{}", End::Cut);
+        partitioned.send(2_001, (0, 1), r#"{"msg_id":1}"#, End::Cut);
         let mut overloaded = with_timeout();
         overloaded.trace.lateness.worst_us = SECOND / 2;
 
