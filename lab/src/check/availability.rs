@@ -10,13 +10,16 @@ use super::view::View;
 use super::{Found, hanging};
 use crate::diagnostic::Maelstrom;
 use crate::history::Outcome;
+use crate::settings::Workload;
+use crate::trace::log::Logged;
 
 /// Warn if nodes reject more than this fraction of the operations, and more than [`WARN_COUNT`].
 const WARN_FRACTION: f64 = 0.05;
 const WARN_COUNT: usize = 5;
 /// The errors with which a correct node gives up under a partition or a conflict: temporarily unavailable, abort,
 /// precondition failed, and transaction conflict.
-const TRANSIENT_ERRORS: [i64; 4] = [11, 14, 22, 30];
+const TRANSIENT_ERRORS: [i64; 4] = [11, 14, PRECONDITION_FAILED, 30];
+const PRECONDITION_FAILED: i64 = 22;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
@@ -85,12 +88,22 @@ fn check_rejections(view: &View<'_>, found: &mut Found) {
     let symptom = format!("Nodes rejected {count} of {all} operations, {which} error {code}: \"{text}\".");
     let warning = found.warn("rejections", symptom);
 
-    refusals.retain(|(code, _), _| !TRANSIENT_ERRORS.contains(code));
+    if !view.trace.faults.is_empty() || may_have_conflicts(view) {
+        refusals.retain(|(code, _), _| !TRANSIENT_ERRORS.contains(code));
+    }
     if is_many(refusals.values().sum())
         && let Some(((code, _), _)) = refusals.iter().max_by_key(|(_, count)| **count)
     {
         warning.wrong_results(format!("the nodes rejected valid requests with error {code}"));
     }
+}
+
+/// Whether operations are transactions, or a service has refused a `cas`.
+fn may_have_conflicts(view: &View<'_>) -> bool {
+    let is_from_service = |entry: &Logged| entry.from.server().is_some_and(|server| server >= view.settings.seats());
+    let mut replies = view.trace.journeys.log.entries.iter().filter(|entry| is_from_service(entry));
+    view.settings.workload == Workload::TxnRwRegister
+        || replies.any(|reply| reply.error_code() == Some(PRECONDITION_FAILED))
 }
 
 #[cfg(test)]
@@ -99,6 +112,7 @@ mod tests {
     use crate::history::{Call, Outcome};
     use crate::judgement::Validity;
     use crate::settings::Workload;
+    use crate::trace::{End, FaultChange};
 
     /// A run in which one of two operations succeeds.
     fn half(wanted: Option<f64>) -> Run {
@@ -134,18 +148,37 @@ mod tests {
         half(Some(0.51)).finds("availability", Validity::Invalid, &["1 of 2", "50.00 %", "51.00 %"]);
     }
 
+    /// A run of one node, which rejects six operations.
+    fn rejecting(workload: Workload, call: &Call, code: i64) -> Run {
+        let mut run = Run::new(workload, 1);
+        for at in 300..306 {
+            run.op(0, at, at + 1, call.clone(), Outcome::Fail { code, text: String::new() });
+        }
+        run
+    }
+
     #[test]
-    fn rejections_are_a_mistake_unless_a_conflict_or_a_partition_can_cause_their_error() {
+    fn a_partition_excuses_only_transient_errors() {
         let clause = |code| {
-            let mut run = half(None);
-            for at in 300..306 {
-                run.op(0, at, at + 1, Call::Read, Outcome::Fail { code, text: String::new() });
-            }
+            let mut run = rejecting(Workload::Broadcast, &Call::Read, code);
+            run.fault(200, FaultChange::Partition { cuts: 2 });
             run.clause("availability")
         };
 
         assert_eq!(clause(11), None);
         assert_eq!(clause(22), None);
         assert_eq!(clause(20).unwrap(), "the nodes rejected valid requests with error 20");
+    }
+
+    #[test]
+    fn without_faults_only_a_conflict_excuses_a_transient_error() {
+        let mut run = rejecting(Workload::Broadcast, &Call::Read, 11);
+        assert_eq!(run.clause("availability").unwrap(), "the nodes rejected valid requests with error 11");
+
+        let service = run.settings.seats();
+        run.send(300, (service, 0), r#"{"type":"error","code":22}"#, End::Arrived);
+        assert_eq!(run.clause("availability"), None);
+
+        assert_eq!(rejecting(Workload::TxnRwRegister, &Call::Txn(Vec::new()), 30).clause("availability"), None);
     }
 }
