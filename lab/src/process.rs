@@ -490,7 +490,7 @@ impl Processes<'_, '_> {
 
         let log = self.log(node);
         let length = fs::metadata(&log).ok()?.len();
-        cause_at(&log, process.log_from.max(length.saturating_sub(LOG_SEARCH_BYTES)))
+        Cause::find(&read_window(&log, process.log_from.max(length.saturating_sub(LOG_SEARCH_BYTES)))?)
     }
 
     /// At the end of the run, diagnoses the running nodes that left their last requests unanswered.
@@ -594,20 +594,22 @@ pub(crate) struct Exception {
 pub(crate) fn exception(log: &Path) -> Option<Exception> {
     // The windows overlap, so that a traceback on the edge of one is complete in the next.
     let windows = (0..fs::metadata(log).ok()?.len()).step_by(LOG_SEARCH_BYTES as usize / 2);
-    let mut errors = windows.filter_map(|from| cause_at(log, from)).filter(|cause| cause.is_error).peekable();
+    let texts = windows.filter_map(|from| read_window(log, from));
+    let causes = texts.flat_map(|text| Cause::find(&text).into_iter().chain(Cause::find_each(&text)));
+    let mut errors = causes.filter(|cause| cause.is_error).peekable();
 
     let first = errors.peek()?.clone();
     let cause = errors.find(|cause| !cause.is_expected()).unwrap_or(first);
     Some(Exception { description: cause.describe(), is_expected: cause.is_expected() })
 }
 
-/// Searches up to [`LOG_SEARCH_BYTES`] bytes of a log, starting at the offset `from`.
-fn cause_at(log: &Path, from: u64) -> Option<Cause> {
+/// Reads up to [`LOG_SEARCH_BYTES`] bytes of a log, starting at the offset `from`.
+fn read_window(log: &Path, from: u64) -> Option<String> {
     let mut log = File::open(log).ok()?;
     log.seek(SeekFrom::Start(from)).ok()?;
     let mut bytes = Vec::new();
     log.take(LOG_SEARCH_BYTES).read_to_end(&mut bytes).ok()?;
-    Cause::find(&String::from_utf8_lossy(&bytes))
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Signals a process and its descendants, which may have exited already.

@@ -22,9 +22,25 @@ pub(super) struct Cause {
 /// The maximum length of a quoted line, in characters.
 const MAX_QUOTED_CHARS: usize = 240;
 
-/// Parts of the errors that a correct node meets and may log: a request to a peer has timed out, or a service has
+/// Phrases of the errors that a correct node meets and may log: a request to a peer has timed out, or a service has
 /// refused one. They are compared in lower case.
-const EXPECTED_ERRORS: [&str; 4] = ["timeout", "timed out", "key does not exist", "current value"];
+const EXPECTED_PHRASES: [&str; 3] = ["timed out", "key does not exist", "current value"];
+
+/// The types with which Python reports that a wait has timed out, apart from those that are named after it.
+const TIMEOUT_TYPES: [&str; 2] = ["Empty", "CancelledError"];
+
+/// The types that report a mistake in the program. In their messages, "timeout" is the name of a variable.
+const MISTAKE_TYPES: [&str; 9] = [
+    "AttributeError",
+    "IllegalArgumentException",
+    "KeyError",
+    "NameError",
+    "NullPointerException",
+    "ReferenceError",
+    "TypeError",
+    "UnboundLocalError",
+    "ValueError",
+];
 
 /// Hints for beginners, keyed by a substring of the line.
 const HINTS: [(&str, &str); 9] = [
@@ -53,10 +69,31 @@ impl Cause {
         })
     }
 
+    /// Finds the errors that a process has logged one after another. Threads interleave their output, so a line counts
+    /// only if it evidently names an error.
+    pub(super) fn find_each(text: &str) -> Vec<Self> {
+        let lines: Vec<&str> = text.lines().collect();
+        let reports = lines.chunk_by(|line, next| !starts_report(line, next));
+        let unhandled = reports.filter(|report| !report.iter().any(|line| chains_exceptions(line)));
+
+        let names_error = |cause: &Self| ["Error", "Exception", "panic"].iter().any(|end| cause.kind().ends_with(end));
+        let causes = unhandled.filter_map(|report| Self::find(&report.join("\n")));
+        causes.filter(|cause| cause.is_error && names_error(cause)).collect()
+    }
+
+    /// The type of an exception, without its module.
+    fn kind(&self) -> &str {
+        let path = self.line.split([':', ' ']).next().unwrap_or_default();
+        path.rsplit('.').next().unwrap_or_default()
+    }
+
     /// Whether the network or a service can cause this error in a correct program.
     pub(super) fn is_expected(&self) -> bool {
         let line = self.line.to_lowercase();
-        EXPECTED_ERRORS.iter().any(|part| line.contains(part))
+        let reports_timeout = line.contains("timeout") && !MISTAKE_TYPES.contains(&self.kind());
+        reports_timeout
+            || TIMEOUT_TYPES.contains(&self.kind())
+            || EXPECTED_PHRASES.iter().any(|phrase| line.contains(phrase))
     }
 
     /// Describes the cause, with a hint for beginners if there is one.
@@ -66,6 +103,21 @@ impl Cause {
         let hint = hint.map(|(_, hint)| format!(". {hint}")).unwrap_or_default();
         format!("{}{place}{hint}", self.line.trim_end_matches('.'))
     }
+}
+
+/// Whether `next` begins the report of another error. Node.js has no heading, so its report ends with its frames.
+fn starts_report(line: &str, next: &str) -> bool {
+    let has_heading = ["Traceback ", "Exception in thread \"", "thread '"].iter().any(|start| next.starts_with(start));
+    has_heading || (is_node_frame(line) && !is_node_frame(next))
+}
+
+/// Whether Python says in this line that the program has caught the exception above, and raised the one below.
+fn chains_exceptions(line: &str) -> bool {
+    line.starts_with("During handling of the above exception") || line.starts_with("The above exception was")
+}
+
+fn is_node_frame(line: &str) -> bool {
+    line.starts_with("    at ")
 }
 
 /// Formats a line for quoting: truncated, and without control characters.
@@ -154,12 +206,11 @@ fn python(lines: &[&str]) -> Option<Cause> {
 }
 
 fn node(lines: &[&str]) -> Option<Cause> {
-    let is_frame = |line: &str| line.starts_with("    at ");
-    let first = lines.iter().position(|line| is_frame(line))?;
+    let first = lines.iter().position(|line| is_node_frame(line))?;
     let is_thrown = |line: &&str| line.split([':', ' ']).next().is_some_and(|name| name.ends_with("Error"));
     let at = lines[..first].iter().rposition(is_thrown)?;
 
-    let frames = lines[first..].iter().take_while(|line| is_frame(line));
+    let frames = lines[first..].iter().take_while(|line| is_node_frame(line));
     let own = [".js", ".mjs", ".cjs", ".ts"]
         .into_iter()
         .find_map(|end| place(frames.clone(), end, &["node:", "node_modules"]));
@@ -244,6 +295,33 @@ mod tests {
             "java.lang.NullPointerException: \"v\" is null",
             Some("Node.java:9"),
         );
+    }
+
+    #[test]
+    fn a_timeout_is_recognized_by_its_type_and_not_by_the_name_of_a_variable() {
+        for (line, is_expected) in [
+            ("_queue.Empty", true),
+            ("java.util.concurrent.TimeoutException", true),
+            ("Exception: RPC timeout", true),
+            ("RPCError: key does not exist", true),
+            ("TypeError: ask() got an unexpected keyword argument 'timeout_s'", false),
+            ("NameError: name 'timeout' is not defined", false),
+        ] {
+            assert_eq!(error(line, None).unwrap().is_expected(), is_expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn each_error_is_found_except_a_handled_one_and_an_interleaved_log_line() {
+        let lines = |text: &str| Cause::find_each(text).into_iter().map(|cause| cause.line).collect::<Vec<_>>();
+        let frame = "Traceback (most recent call last):\n  File \"node.py\", line 7, in handle\n";
+        let chain = "\nDuring handling of the above exception, another exception occurred:\n\n";
+
+        let python = format!("{frame}KeyError: 1\n{frame}sent: 2\n{frame}IndexError\n{chain}{frame}TimeoutError\n");
+        assert_eq!(lines(&python), ["KeyError: 1", "TimeoutError"]);
+
+        let node = "Error: timeout\n    at ask (node.js:1:1)\nTypeError: x\n    at read (node.js:2:1)\n";
+        assert_eq!(lines(node), ["Error: timeout", "TypeError: x"]);
     }
 
     #[test]

@@ -130,6 +130,19 @@ fn a_logged_exception_qualifies_a_pass_unless_a_correct_node_can_meet_it() {
 }
 
 #[test]
+fn a_logged_timeout_hides_no_earlier_exception() {
+    let logs = "import traceback
+for error in KeyError, TimeoutError:
+    try: raise error()
+    except Exception: traceback.print_exc()
+seen = []";
+
+    let output = run("masked", "challenge 3a", &FLOOD.replace("seen = []", logs));
+
+    assert_contains(&output, &["n0 logged an exception: KeyError", "rules, but n0 logged an exception"]);
+}
+
+#[test]
 fn a_qualified_pass_shows_its_cause_with_the_messages() {
     // Each request of a client moves the first two values on to the next node, although all nodes have them.
     let forwards = "    if kind == 'again' or kind == 'broadcast' and body['message'] < 2: due.append(body['message'])
