@@ -10,7 +10,7 @@
 //! 3. `Screen::report` prints the verdict of `Report::lead`, which calls [`Challenge::failure`].
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::SystemTime;
@@ -193,11 +193,10 @@ impl Runner<'_> {
         Ok((runs.collect::<Result<_, _>>()?, failed_early.into_inner()))
     }
 
-    /// If parallel runs have failed, a file of their nodes through which they may have disturbed each other.
+    /// A file of the nodes through which parallel runs may have disturbed each other.
     fn find_shared_file(&self, runs: &[Tested], since: SystemTime) -> Option<PathBuf> {
-        let has_failed = |tested: &Tested| self.part.failure(&tested.report("", Some(self.part))).is_some();
         let is_interrupted = self.stop.load(Ordering::Relaxed) > 0;
-        if runs.len() == 1 || is_interrupted || !runs.iter().any(has_failed) {
+        if runs.len() == 1 || is_interrupted {
             return None;
         }
 
@@ -205,21 +204,31 @@ impl Runner<'_> {
         Search { nodes: self.settings.nodes, since, results }.find()
     }
 
+    fn has_failed(&self, tested: &Tested) -> bool {
+        self.part.failure(&tested.report("", Some(self.part))).is_some()
+    }
+
     /// Runs schedules in parallel, and reports them in order, up to the first failure.
     fn run_batch(&self, batch: &[Schedule], screen: &mut Screen) -> Result<End, String> {
         let started = SystemTime::now();
-        let (runs, failed_early) = self.run_together(batch)?;
+        let (mut runs, failed_early) = self.run_together(batch)?;
+        let was_aborted = |schedule: &Schedule| failed_early.is_some_and(|name| name != schedule.name);
 
-        if let Some(file) = self.find_shared_file(&runs, started) {
+        let failed = runs.iter().zip(batch).position(|(run, schedule)| !was_aborted(schedule) && self.has_failed(run));
+        if let Some(at) = failed
+            && let Some(file) = self.find_shared_file(&runs, started)
+        {
+            // The file may be innocent and the mistake rare, so the failure is kept and shown.
+            let tested = runs.remove(at);
             runs.into_iter().for_each(discard);
-            let file = printable(&file.to_string_lossy());
-            screen.print(&format!("The runs overlapped and shared {file}, so they now take turns.\n"))?;
+            test::save(&tested, &self.test.run, Some(self.part))?;
+            screen.report_overlap(self.part, batch[at].name, &tested, &file)?;
             return self.run_batches(batch, 1, screen);
         }
 
         let mut end = End::Valid;
         for (mut tested, schedule) in runs.into_iter().zip(batch) {
-            let has_other_failed = end != End::Valid || failed_early.is_some_and(|name| name != schedule.name);
+            let has_other_failed = end != End::Valid || was_aborted(schedule);
             if has_other_failed {
                 discard(tested);
                 continue;
@@ -353,6 +362,20 @@ impl Screen {
         let height = MAX_ROWS.saturating_sub(self.printed_rows + rows(&end, width));
         self.print(&format!("{}\n{end}", brief(&report, &lead, width, height).join("\n")))?;
         Ok(lead.validity.into())
+    }
+
+    /// Prints the failure of a run that may have shared `file` with the parallel ones.
+    fn report_overlap(&mut self, part: &Challenge, schedule: &str, tested: &Tested, file: &Path) -> Result<(), String> {
+        let report = tested.report("", Some(part));
+        let failure = printable(&format!("With {schedule}: failed. {}", report.lead().reason));
+        let overlap = printable(&format!(
+            "The runs overlapped and may have shared {}, so they now take turns. Unless your nodes read that file, \
+             this failure is real.",
+            file.display()
+        ));
+
+        let [failure, overlap] = [failure, overlap].map(|text| wrap(&text, width().into()).join("\n"));
+        self.print(&format!("{failure}\n{}{overlap}\n", test::report_line(tested, Some(part))))
     }
 
     fn add_note(&mut self, report: &Report<'_>, diagnostic: &Diagnostic) {

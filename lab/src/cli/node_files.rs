@@ -13,6 +13,8 @@ use super::units::node_number;
 const MAX_DEPTH: usize = 3;
 /// The number of entries that are examined under each shared folder.
 const MAX_ENTRIES: usize = 10_000;
+/// A path with one of these words is taken for a log, which no node reads.
+const LOG_WORDS: [&str; 4] = ["log", "logs", "debug", "stderr"];
 
 /// Describes the files that the nodes of some runs may have written.
 pub(super) struct Search<'a> {
@@ -23,7 +25,8 @@ pub(super) struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// A file that has changed during the runs, and whose path has the name of a node.
+    /// A file that has changed during the runs, and whose path has the name of a node. Another node must have such a
+    /// file too, because a single one may belong to any program.
     pub(super) fn find(&self) -> Option<PathBuf> {
         shared_folders().iter().find_map(|folder| self.find_under(folder))
     }
@@ -32,6 +35,7 @@ impl Search<'_> {
     fn find_under(&self, root: &Path) -> Option<PathBuf> {
         let mut folders = VecDeque::from([PathBuf::new()]);
         let mut remaining = MAX_ENTRIES;
+        let mut first_owner = None;
         while let Some(folder) = folders.pop_front() {
             let entries = fs::read_dir(root.join(&folder)).into_iter().flatten().flatten();
             for entry in entries {
@@ -39,8 +43,14 @@ impl Search<'_> {
 
                 let path = folder.join(entry.file_name());
                 let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
-                if !is_folder && self.names_a_node(&path) && self.has_changed(&entry) {
-                    return Some(root.join(path));
+                if !is_folder
+                    && let Some(owner) = self.owner(&path)
+                    && self.has_changed(&entry)
+                {
+                    if first_owner.is_some_and(|first| first != owner) {
+                        return Some(root.join(path));
+                    }
+                    first_owner = Some(owner);
                 }
                 if is_folder && path.components().count() < MAX_DEPTH && !self.is_result(&entry) {
                     folders.push_back(path);
@@ -50,9 +60,14 @@ impl Search<'_> {
         None
     }
 
-    fn names_a_node(&self, path: &Path) -> bool {
+    /// The node that a path names. `None` for a log.
+    fn owner(&self, path: &Path) -> Option<usize> {
         let path = path.to_string_lossy();
-        path.split(|letter: char| !letter.is_alphanumeric()).any(|word| node_number(word, self.nodes).is_some())
+        let mut words = path.split(|letter: char| !letter.is_alphanumeric());
+        if words.clone().any(|word| LOG_WORDS.contains(&word)) {
+            return None;
+        }
+        words.find_map(|word| node_number(word, self.nodes))
     }
 
     fn has_changed(&self, entry: &DirEntry) -> bool {
@@ -61,5 +76,30 @@ impl Search<'_> {
 
     fn is_result(&self, entry: &DirEntry) -> bool {
         self.results.iter().any(|folder| folder.file_name() == Some(&entry.file_name()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::path;
+    use super::*;
+
+    fn is_found_after_writing(files: &[&str]) -> bool {
+        for file in files.iter().map(|file| path(file)) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "").unwrap();
+        }
+        Search { nodes: 3, since: SystemTime::UNIX_EPOCH, results: Vec::new() }.find().is_some()
+    }
+
+    #[test]
+    fn logs_are_not_shared_files() {
+        assert!(!is_found_after_writing(&["n0.log", "n1.log", "logs/n0.txt", "logs/n1.txt"]));
+    }
+
+    #[test]
+    fn two_nodes_must_have_a_file() {
+        assert!(!is_found_after_writing(&["other/run-n1.txt", "data/n1/state"]));
+        assert!(is_found_after_writing(&["data/n0/state"]));
     }
 }

@@ -164,7 +164,7 @@ for message in map(json.loads, sys.stdin):
 fn a_node_with_a_file_of_its_own_passes_because_its_runs_take_turns() {
     let output = run("file", "challenge 2", &node_with_a_file("f'{me}-{count}'"));
 
-    assert_contains(&output, &["The runs overlapped and shared n", ".count, so they now take turns"]);
+    assert_contains(&output, &["The runs overlapped and may have shared n", ".count, so they now take turns"]);
     assert!(output.ends_with("Gossip Glomers 2: passed"), "{output}");
 }
 
@@ -177,8 +177,22 @@ fn a_wrong_node_with_a_file_of_its_own_still_fails() {
 }
 
 #[test]
+fn a_failure_that_is_repeated_in_turn_keeps_its_finding_and_its_report() {
+    let writes = format!("open(f'{}{{me}}.txt', 'w').close()\n        init, peers =", path("").display());
+
+    let output = run("kept", "challenge 3c", &FLOOD.replace("init, peers =", &writes));
+
+    let (overlapping, in_turn) = output.split_once("so they now take turns").unwrap();
+    let finding = between(overlapping, ": failed. ", " Report: ");
+    let report = between(overlapping, "Report: ", " ");
+    assert_contains(finding, &["values never reached"]);
+    assert!(path(report).exists() && !in_turn.contains(report), "{output}");
+}
+
+#[test]
 fn an_old_file_of_a_node_repeats_no_run() {
     fs::write(path("n0.count"), "0").unwrap();
+    fs::write(path("n1.count"), "0").unwrap();
 
     let output = run("old", "challenge 3c", FLOOD);
 
