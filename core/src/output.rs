@@ -91,7 +91,10 @@ impl Sink for SliceSink<'_> {
     #[inline]
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
         let place = self.bytes.get_mut(self.len..).and_then(|rest| rest.get_mut(..bytes.len())).ok_or(SinkFull)?;
-        place.copy_from_slice(bytes);
+        // Unless the compiler inlines it, `copy_from_slice` links a panic into firmware that must have none.
+        for (to, from) in place.iter_mut().zip(bytes) {
+            *to = *from;
+        }
         self.len += bytes.len();
         Ok(())
     }
