@@ -57,6 +57,23 @@ fn a_full_store_rejects_a_write_to_a_deleted_key_but_not_its_repeated_deletion()
 }
 
 #[test]
+fn a_full_store_repeats_a_purged_deletion_for_a_peer_that_has_missed_it() {
+    let mut nodes = Nodes::new(2, options(Strategy::Rumor));
+    nodes.churn(0, 0..=KEPT as i64);
+    nodes.settle();
+    assert_eq!(fill(&mut nodes), KEYS);
+
+    // The first change of `n0` has written the key 0, whose tombstone is the only purged one.
+    let body = json!({"type": "gossip", "inc": 1, "data": [["n0@1", 0, ["w", 0, 1, 7]]]});
+    nodes.cluster.deliver(0, json!({"src": "n1", "dest": "n0", "body": body}).to_string().as_bytes()).unwrap();
+    assert_eq!(nodes.member(0).stats().deleted_again, 1);
+
+    nodes.settle();
+    assert_eq!(nodes.tombstones(), [KEPT; 2]);
+    assert!(!nodes.try_update(0, write(-1, 1)), "the headroom is closed again");
+}
+
+#[test]
 fn the_error_of_a_full_store_names_its_tombstones_only_if_they_matter() {
     let names_tombstones = |deletions: usize| {
         let mut nodes = Nodes::new(2, options(Strategy::Rumor));
