@@ -18,6 +18,8 @@ const MAX_BUMP_BACKOFF_MS: u64 = 300_000;
 /// same number, if the peer that reports it has not heard of the first bump. The offset keeps their incarnations
 /// distinct.
 const BUMP_JITTER_US: u64 = 1 << 20;
+/// After this many stalled polls, which take 3 s, a restarting node assumes that an earlier start has used its number.
+const STALLED_POLLS_MAX: u8 = 15;
 
 /// A change to a higher incarnation that has been scheduled.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +42,8 @@ pub(super) struct OwnIncarnation {
     /// No bump happens before this time. Set by [`OwnIncarnation::postpone`].
     held_until: Instant,
     exhausted: bool,
+    /// The polls that were answered from an unknown view since this node last learned a peer's incarnation.
+    stalled_polls: u8,
     /// Whether this process has converged with other members, which shows that they know it.
     pub(super) is_known: bool,
 }
@@ -56,6 +60,7 @@ impl OwnIncarnation {
             pause_ms: INITIAL_BUMP_BACKOFF_MS,
             held_until: Instant::ZERO,
             exhausted: false,
+            stalled_polls: 0,
             is_known: false,
         }
     }
@@ -92,6 +97,20 @@ impl OwnIncarnation {
         };
         let highest_seen = self.pending.map_or(seen, |bump| bump.above.max(seen));
         self.pending = Some(Bump { above: highest_seen.max(self.incarnation), at });
+    }
+
+    /// Counts a poll that was answered from an unknown view. Returns true if the node should bump, which happens only
+    /// once. That suffices for a reused number, and on a slow channel each bump could stall enough polls for the next.
+    pub(super) const fn count_stalled_poll(&mut self) -> bool {
+        self.stalled_polls = self.stalled_polls.saturating_add(1);
+        self.stalled_polls == STALLED_POLLS_MAX
+    }
+
+    /// Records that this node has learned a peer's incarnation, which may be what its view was missing.
+    pub(super) const fn note_view_progress(&mut self) {
+        if self.stalled_polls < STALLED_POLLS_MAX {
+            self.stalled_polls = 0;
+        }
     }
 
     /// Delays any bump until `until`.

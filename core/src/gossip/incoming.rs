@@ -434,7 +434,7 @@ impl<S: Product> Gossip<S> {
         self.update_send_window(from, header, now);
         self.shared.note_refusals(incoming.refused, same_state, now);
         if self.is_restarting() || !self.shared.peers.has_caught_up(from) {
-            self.check_caught_up(&incoming, header.sum, same_view, replica);
+            self.check_caught_up(&incoming, header, same_view, replica);
         }
 
         // If equal version vectors have different states, no delta can contain the difference.
@@ -525,9 +525,9 @@ impl<S: Product> Gossip<S> {
     }
 
     /// Records whether this node has everything that the sender has.
-    fn check_caught_up(&mut self, incoming: &Incoming, theirs: Option<Sum>, same_view: bool, replica: &Replica<S>) {
+    fn check_caught_up(&mut self, incoming: &Incoming, header: &Header<'_>, same_view: bool, replica: &Replica<S>) {
         let from = incoming.from;
-        let report = match theirs {
+        let report = match header.sum {
             Some(RESTARTING) if !incoming.is_behind() => Report::Restarting,
             Some(Sum { vector, .. }) if self.covers_sender(from, vector, replica) => {
                 self.shared.peers.mark_caught_up(from);
@@ -537,6 +537,13 @@ impl<S: Product> Gossip<S> {
         };
 
         if self.is_restarting() {
+            // After a change, a bump would use up a row.
+            if let Some(their_view) = header.view
+                && replica.own_seq() == 0
+            {
+                self.bump_if_view_is_stalled(their_view, incoming.now);
+            }
+
             // A message from another view may predate the last changes of this node's previous incarnation.
             let report = if same_view { report } else { Report::Missing };
             self.record_report(from, report, incoming.refused, incoming.now);

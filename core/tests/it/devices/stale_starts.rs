@@ -160,6 +160,22 @@ impl Station {
         }
     }
 
+    /// Runs the gateway alone until it sends a frame to a sensor, for at most a minute.
+    fn next_frame_to(&mut self, at: usize) -> Option<Vec<u8>> {
+        let mut frame = Vec::new();
+        for _ in 0..60_000 / TICK_MS {
+            self.gateway.handle_timeout(self.now);
+            while let Some(to) = self.gateway.poll_compact(self.now, FRAME_BYTES, &mut frame).unwrap() {
+                if to.at() == at {
+                    return Some(frame);
+                }
+                frame.clear();
+            }
+            self.now.at = self.now.at.plus_ms(TICK_MS);
+        }
+        None
+    }
+
     /// Runs until these sensors have powered down.
     fn finish(&mut self, sensors: &mut [Waking], loss: &mut Loss) {
         let timeout = self.now.at.plus_ms(600_000);
@@ -246,6 +262,48 @@ fn a_boot_counter_that_lags_uses_up_no_rows_and_loses_no_addition() {
             assert_eq!(station.count(), 2 * WAKINGS);
             assert!(station.rows() <= 1 + 2 * ROWS_PER_SENSOR, "{} rows", station.rows());
         }
+    });
+}
+
+#[test]
+fn a_sensor_that_repeats_the_number_of_a_start_without_a_row_learns_the_view() {
+    let mut no_loss = Loss::new(0, 0);
+    let mut station = Station::new();
+    station.wake_all(8, &mut no_loss);
+    station.wake(1, 9, &mut no_loss);
+    let count_before = station.count();
+    let rows_before = station.rows();
+
+    let sensor = station.wake(1, 9, &mut no_loss);
+
+    assert_eq!(sensor.member.incarnation(), 10);
+    assert!(!sensor.has_twin);
+    assert_eq!(station.count(), count_before + 1);
+    assert_eq!(station.rows(), rows_before);
+}
+
+/// The gateway's digest shows the sensor that its number is in use, but not the number of its previous start. The sensor
+/// then exceeds only its newest row, as that start has done.
+#[test]
+fn sensors_with_constant_boot_counters_can_hear_the_gateway_before_their_first_poll() {
+    const WAKINGS: u64 = 30;
+    for_seeds(sample(10), |seed| {
+        let mut station = Station::new();
+        let mut loss = Loss::new(200 * (seed % 2), seed);
+
+        for at in SENSORS.cycle().take(WAKINGS as usize) {
+            let frame = station.next_frame_to(at);
+            let mut sensors = [station.start_sensor(at, 50)];
+            if let Some(frame) = frame {
+                station.transmit(&frame, &mut sensors[0], &mut loss);
+            }
+            station.finish(&mut sensors, &mut loss);
+
+            assert!(!sensors[0].has_twin, "a counter that lags should not look like a second board");
+        }
+
+        assert_eq!(station.count(), WAKINGS);
+        assert!(station.rows() <= 1 + SENSORS.len() as u64 * ROWS_PER_SENSOR, "{} rows", station.rows());
     });
 }
 
