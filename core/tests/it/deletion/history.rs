@@ -54,6 +54,8 @@ struct Change {
     origin: Origin,
     /// Whether the author has lost its data since.
     is_orphaned: bool,
+    /// For each seat, whether its running process had marked this change before its latest input. Level 0 omits this.
+    is_marked_by: [bool; SEATS_MAX],
     /// The seats in which a process has exited after it had marked this change.
     lost_by: BTreeSet<usize>,
     /// The limits whose causes this write has met.
@@ -81,12 +83,19 @@ pub(super) struct Witness<'a> {
     pub(super) seat: usize,
     /// Its watermark before the latest input.
     pub(super) watermark_us: u64,
-    /// `None` unless the process has joined a running cluster without data, and its latest input was a message.
-    pub(super) source_after_empty_start: Option<Source>,
+    /// Whether the process has joined a running cluster without data.
+    pub(super) has_started_empty: bool,
+    /// `None` unless its latest input was a message.
+    pub(super) source: Option<Source>,
     pub(super) mark_of: &'a dyn Fn(Origin) -> Mark,
 }
 
-impl Witness<'_> {
+impl<'a> Witness<'a> {
+    /// A witness for the records that do not depend on where a value came from.
+    pub(super) fn without_input(seat: usize, watermark_us: u64, mark_of: &'a dyn Fn(Origin) -> Mark) -> Self {
+        Self { seat, watermark_us, has_started_empty: false, source: None, mark_of }
+    }
+
     fn has_marked(&self, change: &Change) -> bool {
         (self.mark_of)(change.origin) != Mark::Missing
     }
@@ -134,8 +143,8 @@ impl Item {
 
     /// Records a change that its author has acknowledged.
     pub(super) fn record_change(&mut self, version: Version, origin: Origin) {
-        let (lost_by, causes) = Default::default();
-        self.changes.push(Change { version, origin, is_orphaned: false, lost_by, causes });
+        let (is_marked_by, lost_by, causes) = Default::default();
+        self.changes.push(Change { version, origin, is_orphaned: false, is_marked_by, lost_by, causes });
 
         let shown = &mut self.shown[origin.author];
         shown.newest = shown.newest.max(Some(version));
@@ -200,6 +209,9 @@ impl Item {
     pub(super) fn record_exit(&mut self, witness: &Witness<'_>) {
         let seat = witness.seat;
         self.record_lost_changes(witness);
+        for change in &mut self.changes {
+            change.is_marked_by[seat] = false;
+        }
 
         self.shown_before_restart[seat] = self.shown_before_restart[seat].max(self.shown[seat].newest);
         self.shown[seat] = Shown::default();

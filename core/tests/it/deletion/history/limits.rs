@@ -1,4 +1,4 @@
-//! Recognizes the documented limits by their causes. `docs/internals/level-0.md` lists the cases.
+//! Recognizes the documented limits by their causes. `docs/concepts/deletion.md` lists the cases.
 //!
 //! Every limit needs a purge: some node's watermark must have reached the value that is lost, or the deletion of the
 //! value that returns. A run that has purged nothing therefore has no excuse.
@@ -21,6 +21,7 @@ pub(in crate::deletion) enum Limit {
     WriteOfFormerMember,
     SlowWriteAfterPurge,
     DeletedValueBeatsOlderOne,
+    UnknownWriteAfterPurge,
 
     // A value is missing.
     NewerWriteLost,
@@ -48,6 +49,7 @@ impl Limit {
             | Self::WriteOfFormerMember
             | Self::SlowWriteAfterPurge
             | Self::DeletedValueBeatsOlderOne
+            | Self::UnknownWriteAfterPurge
             | Self::NewerWriteLost
             | Self::TiedWrites => Span::Permanent,
         }
@@ -58,6 +60,8 @@ impl Limit {
             Self::SlowWriteAfterPurge | Self::NewerWriteOnItsWay => true,
             // Only level 2 has the holes that prevent it.
             Self::NewerWriteLost => level < 2,
+            // At level 0, the watermark stops such a write.
+            Self::UnknownWriteAfterPurge => level > 0,
             _ => level == 0,
         }
     }
@@ -89,6 +93,7 @@ impl Item {
             self.follows_purge_behind_gap(witness, value).then_some(Limit::PurgeBehindGap),
             self.is_slow_write_after_purge(witness, value).then_some(Limit::SlowWriteAfterPurge),
             self.beats_older_value(witness, value).then_some(Limit::DeletedValueBeatsOlderOne),
+            self.is_unknown_write_after_purge(witness, value).then_some(Limit::UnknownWriteAfterPurge),
         ];
         for write in self.changes.iter_mut().filter(|change| change.version == value) {
             write.causes.extend(causes.iter().flatten());
@@ -98,7 +103,7 @@ impl Item {
     /// A process that has started without data knows nothing of the deletions that its peers no longer send. Once it has
     /// learned the watermark, it must recognize their values.
     fn find_late_message(&self, witness: &Witness<'_>, value: Version, circumstances: Circumstances) -> Option<Limit> {
-        let source = witness.source_after_empty_start?;
+        let source = witness.source.filter(|_| witness.has_started_empty)?;
         let is_not_awaited =
             |deletion: &Change| deletion.lost_by.contains(&witness.seat) || circumstances.has_purged(deletion.version);
         if witness.watermark_us >= value.stamp_us || !self.deletions_of(value).any(is_not_awaited) {
@@ -147,6 +152,27 @@ impl Item {
         let has_returned =
             |write: &Change| write.version == replaced && write.causes.contains(&Limit::WriteOfFormerMember);
         since_deletion.any(|version| version == replaced) || self.writes().any(has_returned)
+    }
+
+    /// Whether `value` exists only in the message of a dead process that has just delivered it, after the purge of its
+    /// deletion. From level 1 on, a node ignores a write at or below its watermark only if it has marked the dot.
+    fn is_unknown_write_after_purge(&self, witness: &Witness<'_>, value: Version) -> bool {
+        let is_known = |write: &Change| {
+            let is_on_disk = write.origin.is_on_disk && !write.is_orphaned;
+            is_on_disk || write.is_marked_by.contains(&true)
+        };
+        let is_shown = self.shown.iter().any(|shown| shown.stamp_us == Some(value.stamp_us));
+        let exists_elsewhere = is_shown || self.writes().filter(|write| write.version == value).any(is_known);
+        let follows_purge = self.deletions_of(value).any(|deletion| witness.watermark_us >= deletion.version.stamp_us);
+
+        self.data == Data::Keys && witness.source == Some(Source::DeadProcess) && follows_purge && !exists_elsewhere
+    }
+
+    /// Records which changes a process has marked. Call this after the reading, which needs the earlier marks.
+    pub(in crate::deletion) fn record_marks(&mut self, witness: &Witness<'_>) {
+        for change in self.changes.iter_mut().filter(|change| !change.is_marked_by[witness.seat]) {
+            change.is_marked_by[witness.seat] = witness.has_marked(change);
+        }
     }
 
     /// Records which changes an exiting process had marked, and which values it had replaced by newer ones.

@@ -21,7 +21,7 @@ struct Story {
 
 /// A process that has every change in its frontier, and knows of no purge.
 fn process(seat: usize) -> Witness<'static> {
-    Witness { seat, watermark_us: 0, source_after_empty_start: None, mark_of: &|_| Mark::InFrontier }
+    Witness::without_input(seat, 0, &|_| Mark::InFrontier)
 }
 
 /// A process that has purged the deletion.
@@ -111,7 +111,7 @@ fn a_brief_return_is_excused_after_a_purge_behind_a_gap() {
 /// The reader restarts without data, and receives the deleted value.
 fn late_message(mut story: Story, source: Source, watermark_us: u64) -> Story {
     story.lose(process(READER));
-    story.read(Witness { watermark_us, source_after_empty_start: Some(source), ..process(READER) }, Some(VALUE));
+    story.read(Witness { watermark_us, has_started_empty: true, source: Some(source), ..process(READER) }, Some(VALUE));
     story
 }
 
@@ -130,7 +130,7 @@ fn a_late_message_is_not_excused_while_the_tombstone_waits_for_its_receiver() {
     story.circumstances.watermark_us = 0;
     story.lose(Witness { mark_of: &|_| Mark::Missing, ..process(READER) });
 
-    story.read(Witness { source_after_empty_start: Some(Source::DeadProcess), ..process(READER) }, Some(VALUE));
+    story.read(Witness { has_started_empty: true, source: Some(Source::DeadProcess), ..process(READER) }, Some(VALUE));
     story.circumstances.watermark_us = DELETION;
 
     assert_eq!(story.excuse(Span::Brief), None);
@@ -145,6 +145,64 @@ fn a_live_peer_is_excused_only_if_it_has_deleted_the_value_since() {
 
     late.assert_excused(Limit::LateMessageOfLivePeer, Span::UntilPause, 0);
     assert_eq!(current.excuse(Span::Brief), None);
+}
+
+/// At level 1, the writer crashes with a write that no other node has received, and the third node deletes the key.
+fn deleted_after_crash(data: Data) -> Story {
+    let mut story = Story { item: Item::new(data), circumstances: Circumstances { level: 1, watermark_us: DELETION } };
+    story.change(WRITER, Kind::Write, VALUE);
+    story.item.record_marks(&process(WRITER));
+    story.lose(process(WRITER));
+    story.change(THIRD, Kind::Deletion, DELETION);
+    story
+}
+
+/// The reader has purged the deletion, and receives a message of a dead process.
+fn late_receiver() -> Witness<'static> {
+    Witness { source: Some(Source::DeadProcess), ..purger(READER) }
+}
+
+fn excuse_for_arrival(mut story: Story, witness: Witness<'_>) -> Option<Limit> {
+    story.read(witness, Some(VALUE));
+    story.excuse(Span::Brief)
+}
+
+#[test]
+fn an_unknown_write_may_survive_its_purged_deletion_from_level_1_on() {
+    let mut story = deleted_after_crash(Data::Keys);
+
+    story.read(late_receiver(), Some(VALUE));
+
+    for level in 0..=2 {
+        story.circumstances.level = level;
+        let expected = (level > 0).then_some(Limit::UnknownWriteAfterPurge);
+        assert_eq!(story.excuse(Span::Permanent), expected, "level {level}");
+    }
+}
+
+#[test]
+fn an_unknown_write_is_excused_only_for_a_key_from_a_dead_process_and_after_the_purge() {
+    let from_live_peer = Witness { source: Some(Source::LivePeer { seat: THIRD }), ..late_receiver() };
+    let before_purge = Witness { watermark_us: DELETION - 1, ..late_receiver() };
+
+    assert_eq!(excuse_for_arrival(deleted_after_crash(Data::Keys), from_live_peer), None);
+    assert_eq!(excuse_for_arrival(deleted_after_crash(Data::Keys), before_purge), None);
+    assert_eq!(excuse_for_arrival(deleted_after_crash(Data::Elements), late_receiver()), None);
+}
+
+#[test]
+fn a_late_write_is_not_excused_if_it_exists_outside_its_message() {
+    let [mut marked_here, mut marked_elsewhere, mut shown, mut on_disk] = [Data::Keys; 4].map(deleted_after_crash);
+    marked_here.item.record_marks(&Witness { mark_of: &|_| Mark::BehindGap, ..process(READER) });
+    marked_elsewhere.item.record_marks(&process(THIRD));
+    shown.read(process(WRITER), Some(VALUE));
+    on_disk.item.changes[0].origin.is_on_disk = true;
+    on_disk.item.changes[0].is_orphaned = false;
+
+    assert_eq!(excuse_for_arrival(marked_here, late_receiver()), None, "the receiver has marked it");
+    assert_eq!(excuse_for_arrival(marked_elsewhere, late_receiver()), None, "another node has marked it");
+    assert_eq!(excuse_for_arrival(shown, late_receiver()), None, "another node shows it");
+    assert_eq!(excuse_for_arrival(on_disk, late_receiver()), None, "its author's disk has it");
 }
 
 #[test]

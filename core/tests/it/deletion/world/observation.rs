@@ -43,6 +43,12 @@ impl World {
         }
 
         let relapsed_item = if has_changed { self.read_items(seat) } else { None };
+
+        // A skip or a losing write is marked without changing the digest.
+        if self.plan.level > 0 {
+            self.record_marks(seat);
+        }
+
         self.seats[seat] = Seat { observed: state, watermark_us, tombstones, ..self.seats[seat] };
         relapsed_item
     }
@@ -52,7 +58,8 @@ impl World {
         let witness = Witness {
             seat,
             watermark_us: self.seats[seat].watermark_us,
-            source_after_empty_start: self.source_after_empty_start(seat),
+            has_started_empty: self.seats[seat].has_started_empty || seat == self.newcomer(),
+            source: self.source(seat),
             mark_of: &|origin| mark_of(&self.cluster, seat, origin),
         };
 
@@ -83,11 +90,7 @@ impl World {
         }
     }
 
-    fn source_after_empty_start(&self, seat: usize) -> Option<Source> {
-        if !self.seats[seat].has_started_empty && seat != self.newcomer() {
-            return None;
-        }
-
+    fn source(&self, seat: usize) -> Option<Source> {
         let sender = self.cluster.node(seat).latest_sender()?;
         let has_exited = match self.seats[sender.seat].status {
             Status::Running | Status::Leaving => sender.incarnation < self.member(sender.seat).incarnation(),
@@ -96,11 +99,19 @@ impl World {
         Some(if has_exited { Source::DeadProcess } else { Source::LivePeer { seat: sender.seat } })
     }
 
+    fn record_marks(&mut self, seat: usize) {
+        let mark_of = &|origin| mark_of(&self.cluster, seat, origin);
+        let witness = Witness::without_input(seat, self.seats[seat].watermark_us, mark_of);
+
+        for item in &mut self.items {
+            item.record_marks(&witness);
+        }
+    }
+
     /// Tells each item what is lost with the process in `seat`, which is about to crash.
     pub(super) fn record_exit(&mut self, seat: usize) {
         let mark_of = &|origin| mark_of(&self.cluster, seat, origin);
-        let witness =
-            Witness { seat, watermark_us: self.seats[seat].watermark_us, source_after_empty_start: None, mark_of };
+        let witness = Witness::without_input(seat, self.seats[seat].watermark_us, mark_of);
 
         for item in &mut self.items {
             item.record_exit(&witness);
@@ -111,12 +122,8 @@ impl World {
     fn record_purges_without_former_members(&mut self, seat: usize) {
         let outsiders: Vec<usize> = self.running().filter(|other| !self.knows(seat, *other)).collect();
         let map = &self.cluster.node(seat).member().store().map;
-        let witness = Witness {
-            seat,
-            watermark_us: map.watermark().stamp_us,
-            source_after_empty_start: None,
-            mark_of: &|origin| mark_of(&self.cluster, seat, origin),
-        };
+        let own_mark_of = &|origin| mark_of(&self.cluster, seat, origin);
+        let witness = Witness::without_input(seat, map.watermark().stamp_us, own_mark_of);
 
         for outsider in outsiders {
             for (number, item) in self.items.iter_mut().enumerate().filter(|(_, item)| item.is_deleted()) {
