@@ -11,10 +11,14 @@ from dataclasses import dataclass
 # or a leaf of `explore`. Set a ceiling to about four times the highest rate in the report of a long soak.
 CEILINGS = {
     # These tests exhaust a flash or a table on purpose, so any trial may meet the limit once.
+    "overlapping faults": 1.0,
     "used up the margin": 1.0,
     "filled their tables": 1.0,
     # The search that splits and merges clusters lets removed members return on purpose, in a tenth of its cases.
     "FormerMember": 0.4,
+    # The two limits that `explore` meets most, in up to 0.0009 of its leaves.
+    "a dead process's late write": 0.004,
+    "a removed node's write": 0.004,
     # Its stores are so small that tombstones fill them in about a fifth of the runs.
     "sim/small-stores": 0.8,
 }
