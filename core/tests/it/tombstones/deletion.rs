@@ -132,13 +132,23 @@ fn tombstones_level_off_under_constant_load() {
     for strategy in Strategy::ALL {
         for nodes in [5, 25] {
             let max = under_load(strategy, nodes, &[]);
-            let early = max[10..35].iter().max().unwrap();
-            let late = max[35..].iter().max().unwrap();
-            eprintln!("{strategy:?}, {nodes} nodes: at most {early} tombstones in seconds 10 to 35, {late} afterwards");
-            // 50 keys are deleted per second.
-            assert!(*late <= 600 && *late <= early + early / 2, "{strategy:?}, {nodes} nodes: {max:?}");
+            let early = median(&max[10..35]);
+            let late = median(&max[35..]);
+            eprintln!(
+                "{strategy:?}, {nodes} nodes: typically {early} tombstones in seconds 10 to 35, {late} afterwards"
+            );
+
+            // 50 keys are deleted per second. A few lost messages prolong one round, so only the medians show a trend.
+            assert!(max[35..].iter().all(|tombstones| *tombstones <= 600), "{strategy:?}, {nodes} nodes: {max:?}");
+            assert!(late <= early + early / 2, "{strategy:?}, {nodes} nodes: {max:?}");
         }
     }
+}
+
+fn median(counts: &[usize]) -> usize {
+    let mut sorted = counts.to_vec();
+    sorted.sort_unstable();
+    sorted[sorted.len() / 2]
 }
 
 /// Delays a write from `n0` until the key has been deleted and all nodes have purged the tombstone. `meanwhile` runs at
