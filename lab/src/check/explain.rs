@@ -121,7 +121,11 @@ impl View<'_> {
             let mut answered = self.history.ops.iter().filter(|other| other.answer().is_some());
             answered.any(|other| discriminant(&other.call) == discriminant(&op.call))
         };
-        let is_related = carries(entry) || (entry.sent_us <= op.invoked_us + REACTION_US && has_handler());
+        // Background gossip carries the value too, but only a handler sends it at once.
+        let reaction = op.invoked_us..=op.invoked_us + REACTION_US;
+        let mut prompt = self.trace.journeys.log.during(reaction.clone());
+        let is_forwarded = carries(entry) && prompt.any(|(_, sent)| sent.from == entry.from && carries(sent));
+        let is_related = is_forwarded || (entry.sent_us <= *reaction.end() && has_handler());
         let waits = is_related && is_request(&entry.json()) && self.timed_out(op);
 
         let cause = format!(
@@ -296,6 +300,58 @@ mod tests {
             // The first event is the client's request.
             assert_eq!(evidence.events[1].0, Event::Logged(dropped), "{body}");
             assert_eq!(cause.is_some(), is_blamed, "{body}");
+        }
+    }
+
+    #[test]
+    fn a_later_request_is_blamed_only_if_the_handler_has_begun_to_forward_its_value() {
+        for (first_ms, is_blamed) in [(101, true), (400, false)] {
+            let mut run = Run::new(Workload::Broadcast, 3);
+            let op = run.info(0, 100, Call::Add(7));
+            run.send(first_ms, (0, 1), r#"{"message":7,"msg_id":1}"#, End::Arrived);
+            run.send(500, (0, 2), r#"{"message":7,"msg_id":2}"#, End::Cut);
+
+            let view = View::new(&run.settings, &run.history, &run.trace);
+
+            assert_eq!(view.explain_failure(&run.history.ops[op]).cause.is_some(), is_blamed, "{first_ms}");
+        }
+    }
+
+    /// Whether n1 may be waiting for a peer, if it leaves a broadcast of 8 at 1 s unanswered.
+    fn may_wait_after(send: impl FnOnce(&mut Run)) -> bool {
+        let mut run = Run::new(Workload::Broadcast, 2);
+        let op = run.info(1, 1_000, Call::Add(8));
+        send(&mut run);
+
+        View::new(&run.settings, &run.history, &run.trace).may_wait_for_peer(&run.history.ops[op])
+    }
+
+    #[test]
+    fn a_node_waits_only_for_its_own_request_with_the_value() {
+        for (link, body, waits) in [
+            ((1, 0), r#"{"message":8,"msg_id":1}"#, true),
+            ((0, 1), r#"{"message":8,"msg_id":1}"#, false),
+            ((1, 0), r#"{"message":8}"#, false),
+            ((1, 0), r#"{"message":7,"msg_id":1}"#, false),
+        ] {
+            let may_wait = may_wait_after(|run| {
+                run.send(1_500, link, body, End::Cut);
+            });
+
+            assert_eq!(may_wait, waits, "{link:?} {body}");
+        }
+    }
+
+    #[test]
+    fn a_node_waits_until_the_reply_arrives() {
+        for (reply, waits) in [(End::Cut, true), (End::Arrived, false)] {
+            let may_wait = may_wait_after(|run| {
+                run.send(1_001, (1, 0), r#"{"msg_id":1}"#, End::Arrived);
+                run.send(1_002, (0, 1), r#"{"in_reply_to":1}"#, reply);
+                run.send(1_003, (0, 1), "{}", End::Cut);
+            });
+
+            assert_eq!(may_wait, waits);
         }
     }
 }

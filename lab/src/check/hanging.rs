@@ -34,11 +34,6 @@ impl Handler<'_> {
     fn hangs(&self) -> bool {
         self.silent_for_us() >= HANG_US && self.unanswered.len() > 1 && self.unanswered[0].phase == Phase::Main
     }
-
-    /// Whether a partition can explain each of the timeouts.
-    fn may_wait_for_peer(&self, view: &View<'_>) -> bool {
-        self.unanswered.iter().all(|op| view.may_wait_for_peer(op))
-    }
 }
 
 pub(super) fn check(view: &View<'_>, found: &mut Found) {
@@ -48,9 +43,8 @@ pub(super) fn check(view: &View<'_>, found: &mut Found) {
     }
 
     let hanging = handlers(view).into_iter().filter(|(_, handler)| handler.hangs());
-    let clearest =
-        hanging.min_by_key(|(_, handler)| (handler.may_wait_for_peer(view), handler.unanswered[0].invoked_us));
-    let Some(((node, kind), handler)) = clearest else { return };
+    let earliest = hanging.min_by_key(|(_, handler)| handler.unanswered[0].invoked_us);
+    let Some(((node, kind), handler)) = earliest else { return };
 
     let first = handler.unanswered[0];
     let symptom = format!(
@@ -60,16 +54,15 @@ pub(super) fn check(view: &View<'_>, found: &mut Found) {
         handler.unanswered.len(),
         view.time(first.invoked_us)
     );
-    // A correct node may wait for its peers during a partition.
+    // Maelstrom lets a node wait for its peers during a partition, so that fails no run.
     let diagnostic = if view.trace.faults.is_empty() {
         found.lab_only(Diagnostic::HANGING_HANDLER, symptom)
     } else {
         found.warn(Diagnostic::HANGING_HANDLER, symptom)
     };
 
-    if !handler.may_wait_for_peer(view) {
-        diagnostic.wrong_results(format!("{} stopped answering `{kind}`", view.node(node)));
-    }
+    // Dropped messages are no excuse: background gossip makes a deadlock look like a wait for a peer.
+    diagnostic.wrong_results(format!("{} stopped answering `{kind}`", view.node(node)));
 
     let mut explanation = view.explain_failure(first);
     if let Some(answered) = handler.last_answered {
@@ -148,51 +141,16 @@ mod tests {
         run.is_silent("availability");
     }
 
-    /// n1 leaves the broadcasts of 8 and 9 unanswered.
-    fn hang_under_a_partition() -> Run {
+    #[test]
+    fn a_hang_under_a_partition_is_a_mistake_although_gossip_is_dropped_during_each_request() {
         let mut run = run_with_timeouts_at(&[1_000, 6_002]);
         run.settings.faults.kinds = vec![FaultKind::Partition];
         run.fault(500, FaultChange::Partition { cuts: 2 });
-        run
-    }
 
-    #[test]
-    fn a_hang_under_a_partition_is_a_mistake_unless_the_node_waits_during_each_request() {
-        let mut run = hang_under_a_partition();
-
-        run.send(1_001, (1, 0), r#"{"msg_id":1}"#, End::Cut);
-        assert_eq!(run.clause("availability").unwrap(), "n1 stopped answering `broadcast`");
-
+        run.send(1_500, (1, 0), r#"{"message":8,"msg_id":1}"#, End::Cut);
         run.send(6_500, (1, 0), r#"{"message":9,"msg_id":2}"#, End::Cut);
-        assert_eq!(run.clause("availability"), None);
-    }
 
-    #[test]
-    fn dropped_messages_for_which_the_node_does_not_wait_excuse_no_hang() {
-        for (link, body) in [
-            ((0, 1), r#"{"message":VALUE,"msg_id":1}"#),
-            ((1, 0), r#"{"message":VALUE}"#),
-            ((1, 0), r#"{"message":7,"msg_id":1}"#),
-        ] {
-            let mut run = hang_under_a_partition();
-            run.send(1_500, link, &body.replace("VALUE", "8"), End::Cut);
-            run.send(6_500, link, &body.replace("VALUE", "9"), End::Cut);
-
-            assert!(run.clause("availability").is_some(), "{link:?} {body}");
-        }
-    }
-
-    #[test]
-    fn a_node_waits_until_the_reply_arrives() {
-        for (reply, is_mistake) in [(End::Cut, false), (End::Arrived, true)] {
-            let mut run = hang_under_a_partition();
-            for at_ms in [1_001, 6_003] {
-                run.send(at_ms, (1, 0), r#"{"msg_id":1}"#, End::Arrived);
-                run.send(at_ms + 1, (0, 1), r#"{"in_reply_to":1}"#, reply);
-                run.send(at_ms + 2, (0, 1), "{}", End::Cut);
-            }
-
-            assert_eq!(run.clause("availability").is_some(), is_mistake);
-        }
+        assert_eq!(run.clause("availability").unwrap(), "n1 stopped answering `broadcast`");
+        assert_eq!(run.diagnostic("availability").cause, None);
     }
 }
