@@ -9,8 +9,9 @@ use super::explain::objection_of_lab;
 use super::view::View;
 use super::{Found, hanging};
 use crate::diagnostic::Maelstrom;
-use crate::history::Outcome;
-use crate::settings::Workload;
+use crate::history::{Op, Outcome};
+use crate::settings::{Micros, SECOND, Workload};
+use crate::trace::FaultChange;
 use crate::trace::log::Logged;
 
 /// Warn if nodes reject more than this fraction of the operations, and more than [`WARN_COUNT`].
@@ -20,6 +21,8 @@ const WARN_COUNT: usize = 5;
 /// precondition failed, and transaction conflict.
 const TRANSIENT_ERRORS: [i64; 4] = [11, 14, PRECONDITION_FAILED, 30];
 const PRECONDITION_FAILED: i64 = 22;
+/// The time that a node gets to notice that a partition has healed.
+const AFTER_HEAL_US: Micros = SECOND;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
@@ -62,40 +65,64 @@ fn check_share(view: &View<'_>, wanted: f64, found: &mut Found) {
     }
 }
 
-/// Warns if nodes rejected many operations. Operations on a node that is down do not count.
-fn check_rejections(view: &View<'_>, found: &mut Found) {
-    let mut all = 0;
-    let mut refusals: BTreeMap<(i64, &str), usize> = BTreeMap::new();
-    for op in view.history.counted() {
-        match &op.outcome {
-            Outcome::Fail { code, .. } if *code < 0 => {}
-            Outcome::Fail { code, text } => {
-                all += 1;
-                *refusals.entry((*code, text)).or_default() += 1;
+/// How often nodes have rejected some operations. Operations on a node that is down do not count.
+#[derive(Default)]
+struct Rejections<'a> {
+    operations: usize,
+    /// The counts by the code and the text of the error.
+    errors: BTreeMap<(i64, &'a str), usize>,
+}
+
+impl<'a> Rejections<'a> {
+    fn among(ops: impl Iterator<Item = &'a Op>) -> Self {
+        let mut rejections = Self::default();
+        for op in ops {
+            match &op.outcome {
+                Outcome::Fail { code, .. } if *code < 0 => continue,
+                Outcome::Fail { code, text } => *rejections.errors.entry((*code, text)).or_default() += 1,
+                Outcome::Ok { .. } | Outcome::Info { .. } => {}
             }
-            Outcome::Ok { .. } | Outcome::Info { .. } => all += 1,
+            rejections.operations += 1;
         }
+        rejections
     }
 
-    let is_many = |count: usize| count > WARN_COUNT && count as f64 > WARN_FRACTION * all as f64;
-    let count: usize = refusals.values().sum();
-    let Some((&(code, text), max)) = refusals.iter().max_by_key(|(_, count)| **count) else { return };
-    if !is_many(count) {
-        return;
+    fn count(&self) -> usize {
+        self.errors.values().sum()
     }
 
-    let which = if *max == count { "with" } else { "most of them with" };
+    /// The code and the text of the most frequent error, if there are many rejections.
+    fn main_error(&self) -> Option<(i64, &'a str)> {
+        let is_many = self.count() > WARN_COUNT && self.count() as f64 > WARN_FRACTION * self.operations as f64;
+        let (error, _) = self.errors.iter().max_by_key(|(_, count)| **count)?;
+        is_many.then_some(*error)
+    }
+}
+
+/// Warns if nodes rejected many operations.
+fn check_rejections(view: &View<'_>, found: &mut Found) {
+    let mut rejections = Rejections::among(view.history.counted());
+    let Some((code, text)) = rejections.main_error() else { return };
+
+    let (count, all) = (rejections.count(), rejections.operations);
+    let which = if rejections.errors.len() == 1 { "with" } else { "most of them with" };
     let symptom = format!("Nodes rejected {count} of {all} operations, {which} error {code}: \"{text}\".");
     let warning = found.warn("rejections", symptom);
 
-    if !view.trace.faults.is_empty() || may_have_conflicts(view) {
-        refusals.retain(|(code, _), _| !TRANSIENT_ERRORS.contains(code));
-    }
-    if is_many(refusals.values().sum())
-        && let Some(((code, _), _)) = refusals.iter().max_by_key(|(_, count)| **count)
-    {
+    // A transient error is a mistake only where nothing can have caused it.
+    rejections.errors.retain(|(code, _), _| !TRANSIENT_ERRORS.contains(code));
+    let has_conflicts = may_have_conflicts(view);
+    let undisturbed = view.history.counted().filter(|op| !has_conflicts && !may_meet_fault(view, op));
+    if let Some((code, _)) = rejections.main_error().or_else(|| Rejections::among(undisturbed).main_error()) {
         warning.wrong_results(format!("the nodes rejected valid requests with error {code}"));
     }
+}
+
+/// Whether a fault may have affected an operation. Only a partition is known to have no lasting effect.
+fn may_meet_fault(view: &View<'_>, op: &Op) -> bool {
+    let Some(latest) = view.trace.faults.iter().rfind(|event| event.at_us <= op.completed_us) else { return false };
+    let has_recovered = latest.what == FaultChange::Heal && latest.at_us + AFTER_HEAL_US < op.invoked_us;
+    !(has_recovered && view.settings.faults.has_only_partitions())
 }
 
 /// Whether operations are transactions, or a service has refused a `cas`.
@@ -111,7 +138,7 @@ mod tests {
     use crate::check::testing::Run;
     use crate::history::{Call, Outcome};
     use crate::judgement::Validity;
-    use crate::settings::Workload;
+    use crate::settings::{FaultKind, Workload};
     use crate::trace::{End, FaultChange};
 
     /// A run in which one of two operations succeeds.
@@ -168,6 +195,21 @@ mod tests {
         assert_eq!(clause(11), None);
         assert_eq!(clause(22), None);
         assert_eq!(clause(20).unwrap(), "the nodes rejected valid requests with error 20");
+    }
+
+    #[test]
+    fn a_partition_excuses_no_rejection_before_it_or_long_after_it() {
+        for (from_ms, is_excused) in [(1_000, false), (3_000, true), (4_500, true), (5_500, false)] {
+            let mut run = Run::new(Workload::Broadcast, 2);
+            run.settings.faults.kinds = vec![FaultKind::Partition];
+            run.fault(2_000, FaultChange::Partition { cuts: 2 });
+            run.fault(4_000, FaultChange::Heal);
+            for at_ms in from_ms..from_ms + 6 {
+                run.fail(0, at_ms, Call::Read);
+            }
+
+            assert_eq!(run.clause("availability").is_none(), is_excused, "{from_ms}");
+        }
     }
 
     #[test]
