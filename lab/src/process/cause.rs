@@ -76,9 +76,26 @@ impl Cause {
         let reports = lines.chunk_by(|line, next| !starts_report(line, next));
         let unhandled = reports.filter(|report| !report.iter().any(|line| chains_exceptions(line)));
 
-        let names_error = |cause: &Self| ["Error", "Exception", "panic"].iter().any(|end| cause.kind().ends_with(end));
-        let causes = unhandled.filter_map(|report| Self::find(&report.join("\n")));
-        causes.filter(|cause| cause.is_error && names_error(cause)).collect()
+        let find_error = |report: &[&str]| {
+            Self::find(&report.join("\n")).filter(|cause| cause.is_error && cause.names_error(report))
+        };
+        unhandled.filter_map(find_error).collect()
+    }
+
+    /// Whether the line begins with the type of an error. Another thread's log line, such as `Sent: 2`, can follow the
+    /// frames of a traceback too, so a single word counts only if the report shows it being raised.
+    fn names_error(&self, report: &[&str]) -> bool {
+        let kind = self.kind();
+        let has_usual_ending = ["Error", "Exception", "panic"].iter().any(|end| kind.ends_with(end));
+
+        let is_camel_case = kind.chars().all(char::is_alphanumeric)
+            && kind.contains(char::is_lowercase)
+            && kind.matches(char::is_uppercase).count() > 1;
+        let mut raised = report.iter().filter_map(|line| line.split_once(" raise ")?.1.split(['(', ' ']).next());
+        let is_type = is_camel_case || raised.any(|path| path.rsplit('.').next() == Some(kind));
+        let stands_alone = self.line.split(": ").next().is_some_and(|path| !path.contains(' '));
+
+        has_usual_ending || (is_type && stands_alone)
     }
 
     /// The type of an exception, without its module.
@@ -322,6 +339,23 @@ mod tests {
 
         let node = "Error: timeout\n    at ask (node.js:1:1)\nTypeError: x\n    at read (node.js:2:1)\n";
         assert_eq!(lines(node), ["Error: timeout", "TypeError: x"]);
+    }
+
+    #[test]
+    fn an_exception_needs_no_usual_name_but_a_log_line_is_none() {
+        let frame = "Traceback (most recent call last):\n  File \"node.py\", line 7, in handle\n";
+        for (code, line, is_found) in [
+            ("next(peers)", "StopIteration", true),
+            ("raise error", "store.KeyNotFound: no key 7", true),
+            ("raise Conflict(key)", "Conflict: 7", true),
+            ("raise TimeoutError()", "Sent: 2", false),
+            ("raise TimeoutError()", "INFO:root:sent", false),
+            ("raise TimeoutError()", "AppendEntries from n1", false),
+        ] {
+            let found = Cause::find_each(&format!("{frame}    {code}\n{line}\n{frame}TimeoutError\n"));
+
+            assert_eq!(found[0].line == line, is_found, "{line}");
+        }
     }
 
     #[test]
