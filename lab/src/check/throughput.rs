@@ -104,7 +104,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         && let Some(ignored) = main.iter().find(|op| view.timed_out(op) && !view.may_wait_for_peer(op))
     {
         let kind = settings.workload.request(&ignored.call);
-        low.wrong_results(format!("{} left a `{kind}` unanswered", view.node(ignored.node)));
+        low.wrong_results(format!("{} left a request for `{kind}` unanswered", view.node(ignored.node)));
     }
     found
 }
@@ -191,7 +191,7 @@ mod tests {
         overloaded.trace.lateness.worst_us = SECOND / 2;
 
         assert_eq!(run(100).clause("throughput"), None);
-        assert_eq!(with_timeout().clause("throughput").unwrap(), "n0 left a `read` unanswered");
+        assert_eq!(with_timeout().clause("throughput").unwrap(), "n0 left a request for `read` unanswered");
         assert_eq!(partitioned.clause("throughput"), None);
         assert_eq!(overloaded.clause("throughput"), None);
     }
