@@ -111,7 +111,10 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let named = screen.reservation.as_ref().map(|reservation| reservation.diagnostic.rule);
     screen.notes.sort_by_key(|note| (note.severity, Some(note.rule) == named));
     let notes: String = screen.notes.iter().flat_map(|note| &note.lines).flat_map(|line| [line, "\n"]).collect();
-    let verdict = passed(screen.reservation.as_ref());
+    let mut verdict = passed(screen.reservation.as_ref());
+    if screen.has_overlap_failed {
+        verdict += " (with the runs in turn; an overlapping run failed, see above)";
+    }
     print(&format!("\n{notes}{}\n{}Gossip Glomers {id}: {verdict}\n", screen.files, screen.built_in))?;
     Ok(End::Valid)
 }
@@ -321,6 +324,8 @@ struct Screen {
     command: String,
     /// The line before the verdict, if the user gave no program.
     built_in: String,
+    /// Whether a run has failed before the runs were repeated in turn. That failure may be real.
+    has_overlap_failed: bool,
 }
 
 impl Screen {
@@ -366,6 +371,8 @@ impl Screen {
 
     /// Prints the failure of a run that may have shared `file` with the parallel ones.
     fn report_overlap(&mut self, part: &Challenge, schedule: &str, tested: &Tested, file: &Path) -> Result<(), String> {
+        self.has_overlap_failed = true;
+
         let report = tested.report("", Some(part));
         let failure = printable(&format!("With {schedule}: failed. {}", report.lead().reason));
         let overlap = printable(&format!(

@@ -165,7 +165,8 @@ fn a_node_with_a_file_of_its_own_passes_because_its_runs_take_turns() {
     let output = run("file", "challenge 2", &node_with_a_file("f'{me}-{count}'"));
 
     assert_contains(&output, &["The runs overlapped and may have shared n", ".count, so they now take turns"]);
-    assert!(output.ends_with("Gossip Glomers 2: passed"), "{output}");
+    let verdict = "Gossip Glomers 2: passed (with the runs in turn; an overlapping run failed, see above)";
+    assert!(output.ends_with(verdict), "{output}");
 }
 
 #[test]
