@@ -78,6 +78,7 @@ impl OpError {
             Kind::Full(Bound::Nodes(_)) => "members",
             Kind::Full(Bound::Rows(_)) => "member epochs",
             Kind::Full(_) => "table",
+            Kind::TransactionTooLarge => "transaction",
             Kind::Overflow => "counter",
             Kind::EndOfTime => "clock",
             other => return Error::Options(format!("the write was rejected: {other:?}")),

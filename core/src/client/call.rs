@@ -36,14 +36,14 @@ impl<S: Application> ClientProtocol<S> {
 
         match answered {
             Ok(_) => Ok(()),
-            Err(problem) => Err(OperationError { kind: classify(problem, cx), problem }),
+            Err(problem) => Err(OperationError { kind: classify(problem), problem }),
         }
     }
 }
 
-fn classify<S: Application>(problem: Problem, cx: &Context<'_, S>) -> OperationErrorKind {
+fn classify(problem: Problem) -> OperationErrorKind {
     match problem {
-        Problem::Full(_) if cx.engine.replica.is_retired() => OperationErrorKind::Removed,
+        Problem::REMOVED => OperationErrorKind::Removed,
         Problem::Full(bound) => OperationErrorKind::Full(bound),
         Problem::Field(BadField { why: Why::TextTooLong { max }, .. }) => {
             OperationErrorKind::TooLong { max_bytes: max }

@@ -3,7 +3,7 @@
 use super::{Answered, Application, ClientProtocol, Context, Done, Problem};
 use crate::engine::MemberChange;
 use crate::id::{Id, Members, NotACluster, hash_bytes, heap_sort, is_valid_id};
-use crate::replicated::{Bound, Refused, WriteError};
+use crate::replicated::Bound;
 use crate::storage::{Buf, Limits};
 use crate::wire::{BadField, Key, Kind, Message, Token, Why};
 
@@ -158,7 +158,7 @@ pub(super) fn leave<S: Application>(Context { engine, now }: &mut Context<'_, S>
         return Err(LAST_MEMBER);
     }
 
-    engine.leave(now.at).map_err(translate_error)?;
+    engine.leave(now.at).map_err(|error| Problem::of_rejected_change(error, &engine.limits))?;
     Ok(Done::Leave.into())
 }
 
@@ -181,13 +181,8 @@ pub(super) fn change_member<S: Application>(
         return Err(invalid(Why::Not("the id of another node")));
     }
 
-    engine.change_member(id, change, UNKNOWN_INCARNATION, now.at).map_err(translate_error)?;
+    engine
+        .change_member(id, change, UNKNOWN_INCARNATION, now.at)
+        .map_err(|error| Problem::of_rejected_change(error, &engine.limits))?;
     Ok(if change == MemberChange::Join { Done::Join } else { Done::Remove }.into())
-}
-
-fn translate_error(error: WriteError) -> Problem {
-    match error.as_released() {
-        Refused::Full(bound) => Problem::Full(bound),
-        _ => Problem::Full(Bound::Own(&"this node cannot make the change now")),
-    }
 }

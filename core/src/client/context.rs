@@ -3,7 +3,7 @@
 use super::{Application, Problem, Strings, too_long};
 use crate::causality::Entry;
 use crate::engine::Engine;
-use crate::replicated::{Accepted, Bound, LwwMap, Refused, WriteError};
+use crate::replicated::{Accepted, LwwMap, WriteError};
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::{BadField, Key, Why};
@@ -84,17 +84,12 @@ impl<S: Application> Context<'_, S> {
     /// Translates a rejected change into the client's error. `key` is the request's field that the error names.
     #[cold]
     pub(super) fn translate_error(&self, error: WriteError, key: Key) -> Problem {
-        match error.as_released() {
-            Refused::Full(bound) => Problem::Full(bound),
-            Refused::ClockAhead => {
-                let max_ms = self.engine.config.max_clock_ahead_ms;
-                Problem::Field(BadField { key, why: Why::ClockAhead { max_ms } })
-            }
-            Refused::EndOfTime => Problem::EndOfTime,
-            Refused::Overflow => Problem::Field(BadField { key, why: Why::Overflow }),
-            Refused::Unreadable => Problem::Field(BadField { key, why: too_long(&self.engine.limits) }),
-            // A client's change is made in this node's own row.
-            Refused::Row(_) | Refused::Impostor => Problem::Full(Bound::Rows(self.engine.limits.rows)),
-        }
+        let why = match error {
+            WriteError::ClockAhead => Why::ClockAhead { max_ms: self.engine.config.max_clock_ahead_ms },
+            WriteError::Overflow => Why::Overflow,
+            WriteError::TooLong | WriteError::InvalidEntry => too_long(&self.engine.limits),
+            other => return Problem::of_rejected_change(other, &self.engine.limits),
+        };
+        Problem::Field(BadField { key, why })
     }
 }

@@ -7,7 +7,7 @@ use super::{Problem, check_text_limit, too_long};
 use crate::engine::Engine;
 use crate::id::Value;
 use crate::replicated::keyspace::typed_entry::BASE64_PREFIX;
-use crate::replicated::{Bound, NAMES_BYTES_MAX, Named, Product, Refused, WriteError, is_reserved};
+use crate::replicated::{Bound, NAMES_BYTES_MAX, Named, Product, WriteError, is_reserved};
 use crate::storage::{Limits, Text};
 use crate::time::Instant;
 use crate::wire::{BadField, Key, Why};
@@ -107,6 +107,8 @@ pub enum OperationErrorKind {
     NotFound,
     /// A table or the disk is full.
     Full(Bound),
+    /// A transaction writes more than its limit, or than one batch of the log takes.
+    TransactionTooLarge,
     /// This node's part of the counter would overflow.
     Overflow,
     /// The clock has no later timestamp.
@@ -178,23 +180,21 @@ impl OperationError {
     /// Translates the engine's rejection. `field` names the string that may have been too long.
     #[cold]
     pub(crate) fn refused<S: Product>(error: WriteError, field: &'static str, engine: &Engine<S>) -> Self {
-        match error.as_released() {
-            Refused::Full(bound) if matches!(error, WriteError::Removed) => {
-                Self { kind: OperationErrorKind::Removed, ..Self::full(bound) }
-            }
+        let kind = match error {
+            WriteError::TooLong | WriteError::InvalidEntry => return Self::too_long(field, &engine.limits),
+            WriteError::Overflow => return Self { kind: OperationErrorKind::Overflow, problem: OVERFLOW },
+            WriteError::Full(bound) => OperationErrorKind::Full(bound),
+            WriteError::Row(_) | WriteError::Impostor => OperationErrorKind::Full(Bound::Rows(engine.limits.rows)),
+            WriteError::ClockAhead | WriteError::EndOfTime => OperationErrorKind::EndOfTime,
+            WriteError::Removed => OperationErrorKind::Removed,
             #[cfg(feature = "alloc")]
-            Refused::Full(bound) if matches!(error, WriteError::NeedsLevel1) => {
-                Self { kind: OperationErrorKind::FeatureLevel, ..Self::full(bound) }
+            WriteError::NeedsLevel1 => OperationErrorKind::FeatureLevel,
+            #[cfg(feature = "alloc")]
+            WriteError::TransactionTooLarge | WriteError::TransactionTooLargeToLog => {
+                OperationErrorKind::TransactionTooLarge
             }
-            Refused::Full(bound) => Self::full(bound),
-            Refused::ClockAhead | Refused::EndOfTime => {
-                Self { kind: OperationErrorKind::EndOfTime, problem: Problem::EndOfTime }
-            }
-            Refused::Overflow => Self { kind: OperationErrorKind::Overflow, problem: OVERFLOW },
-            Refused::Unreadable => Self::too_long(field, &engine.limits),
-            // A local write always uses this node's own row.
-            Refused::Row(_) | Refused::Impostor => Self::full(Bound::Rows(engine.limits.rows)),
-        }
+        };
+        Self { kind, problem: Problem::of_rejected_change(error, &engine.limits) }
     }
 }
 

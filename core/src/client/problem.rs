@@ -1,6 +1,7 @@
 //! Request errors, with their codes and messages.
 
-use crate::replicated::Bound;
+use crate::replicated::{Bound, WriteError};
+use crate::storage::Limits;
 use crate::wire::{BadField, Why};
 
 /// Why a request fails. Nothing changed, unless the error is a [`Problem::Own`].
@@ -58,6 +59,39 @@ impl Problem {
     pub(crate) const CRASH: u64 = 13;
     pub(crate) const KEY_DOES_NOT_EXIST: u64 = 20;
     pub(crate) const PRECONDITION_FAILED: u64 = 22;
+
+    /// This node is leaving the cluster or was removed from it.
+    pub(crate) const REMOVED: Self = Self::unavailable(WriteError::REMOVED);
+
+    const fn unavailable(text: &'static str) -> Self {
+        Self::Own { code: Self::TEMPORARILY_UNAVAILABLE, text }
+    }
+
+    /// The problem of a rejected change, for a request that has no field to blame.
+    // Inlined, so that a board links only the messages of the causes that its caller leaves to this function.
+    #[inline(always)]
+    pub(crate) fn of_rejected_change(error: WriteError, limits: &Limits) -> Self {
+        let malformed = |text| Self::Own { code: Self::MALFORMED_REQUEST, text };
+        match error {
+            WriteError::Full(bound) => Self::Full(bound),
+            WriteError::ClockAhead | WriteError::EndOfTime => Self::EndOfTime,
+            WriteError::Overflow => malformed("the result would overflow its integer type"),
+            WriteError::TooLong | WriteError::InvalidEntry => {
+                malformed("no data type accepts the change, or it is too long")
+            }
+            // A local change goes to this node's own row.
+            WriteError::Row(_) | WriteError::Impostor => Self::Full(Bound::Rows(limits.rows)),
+            WriteError::Removed => Self::REMOVED,
+            #[cfg(feature = "alloc")]
+            WriteError::NeedsLevel1 => Self::unavailable("this write needs feature level 1"),
+            #[cfg(feature = "alloc")]
+            WriteError::TransactionTooLarge => Self::unavailable("the transaction writes more than 64 MiB; split it"),
+            #[cfg(feature = "alloc")]
+            WriteError::TransactionTooLargeToLog => Self::unavailable(
+                "the transaction writes more than fits into one batch of the log (48 MiB in the service); split it",
+            ),
+        }
+    }
 
     /// The error code of the Maelstrom protocol.
     #[must_use]

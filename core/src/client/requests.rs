@@ -5,7 +5,7 @@ use super::{Problem, check_text_limit, too_long};
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::id::Value;
-use crate::replicated::{Bound, Change, Product, Refused, Replicated, Store, WriteError};
+use crate::replicated::{Change, Product, Replicated, Store, WriteError};
 use crate::storage::{Buf, Limits, Scratch, Storage, TEXTS, Text};
 use crate::time::Now;
 use crate::wire::{Body, Out, Scalar, Token, Why, integer};
@@ -171,18 +171,7 @@ impl<S: Product> RequestContext<'_, S> {
 
     #[cold]
     pub(super) fn translate_error(&self, error: WriteError) -> Problem {
-        match error.as_released() {
-            Refused::Full(bound) => Problem::Full(bound),
-            Refused::ClockAhead | Refused::EndOfTime => Problem::EndOfTime,
-            Refused::Overflow => {
-                Problem::Own { code: Problem::MALFORMED_REQUEST, text: "the result would overflow its integer type" }
-            }
-            Refused::Unreadable => Problem::Own {
-                code: Problem::MALFORMED_REQUEST,
-                text: "no data type accepts the change, or it is too long",
-            },
-            Refused::Row(_) | Refused::Impostor => Problem::Full(Bound::Rows(self.engine.limits.rows)),
-        }
+        Problem::of_rejected_change(error, &self.engine.limits)
     }
 
     /// Writes a reply of type `kind`, with the fields that `fields` adds.

@@ -136,7 +136,7 @@ impl<S: Product> Engine<S> {
                 self.on_accepted(accepted, Some(from), now.at);
             }
             Ok(None) => self.stats.entries_known += 1,
-            Err(refused) => self.count_outcome(Outcome::Refused(refused.as_released())),
+            Err(refused) => self.count_outcome(Outcome::Refused(refused.for_peer())),
         }
     }
 }

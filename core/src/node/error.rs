@@ -2,7 +2,7 @@
 
 use crate::config::ConfigError;
 use crate::id::NotACluster;
-use crate::replicated::{Bound, Refused, WriteError};
+use crate::replicated::{Bound, WriteError};
 use crate::storage::Limits;
 use crate::wire::Malformed;
 
@@ -157,6 +157,14 @@ pub enum UpdateError {
     EndOfTime,
     /// This node has no row for its changes. This can happen in normal operation or through misconfiguration.
     NoRow,
+    /// This node is leaving the cluster or was removed from it.
+    Removed,
+    /// The change has more entries than one transaction may write.
+    TransactionTooLarge,
+    /// [`Member::leave`](crate::Member::leave) was called on a node without another member to take over its data.
+    LastMember,
+    /// Caller bug: [`Member::expel`](crate::Member::expel) was given this node's own id.
+    OwnId,
     /// Caller bug: the membership can only change on storage whose
     /// [`MEMBERS_CHANGE`](crate::storage::Storage::MEMBERS_CHANGE) is true, such as `Heap`.
     FixedMembers,
@@ -174,14 +182,19 @@ pub enum UpdateError {
 
 impl UpdateError {
     pub(super) fn new(error: WriteError, limits: &Limits) -> Self {
-        match error.as_released() {
-            Refused::Full(bound) => Self::Full(bound),
-            Refused::ClockAhead | Refused::EndOfTime => Self::EndOfTime,
-            Refused::Overflow => Self::Overflow,
-            // For built-in changes, `Unreadable` can only mean that a string is too long.
-            Refused::Unreadable => Self::TooLong { max_bytes: limits.text_bytes },
+        match error {
+            WriteError::Full(bound) => Self::Full(bound),
+            WriteError::ClockAhead | WriteError::EndOfTime => Self::EndOfTime,
+            WriteError::Overflow => Self::Overflow,
+            WriteError::TooLong => Self::TooLong { max_bytes: limits.text_bytes },
+            WriteError::InvalidEntry => Self::Unreadable,
             // A local change goes to this node's own row.
-            Refused::Row(_) | Refused::Impostor => Self::NoRow,
+            WriteError::Row(_) | WriteError::Impostor => Self::NoRow,
+            WriteError::Removed => Self::Removed,
+            #[cfg(feature = "alloc")]
+            WriteError::NeedsLevel1 => Self::Unreadable,
+            #[cfg(feature = "alloc")]
+            WriteError::TransactionTooLarge | WriteError::TransactionTooLargeToLog => Self::TransactionTooLarge,
         }
     }
 }
@@ -195,6 +208,10 @@ impl core::fmt::Display for UpdateError {
             Self::Unreadable => f.write_str("no data type takes this entry, or it is too long"),
             Self::EndOfTime => f.write_str("the clock is exhausted"),
             Self::NoRow => f.write_str("this node has no row for its writes"),
+            Self::Removed => f.write_str(WriteError::REMOVED),
+            Self::TransactionTooLarge => f.write_str("the change is too large for one transaction; split it"),
+            Self::LastMember => f.write_str("no other member remains to take over this node's data"),
+            Self::OwnId => f.write_str("a node cannot expel itself; let it leave instead"),
             Self::FixedMembers => f.write_str("this node's storage has a fixed membership"),
             Self::BadId { max_bytes } => describe_bad_id(*max_bytes, f),
             Self::BadName { max_bytes } => {

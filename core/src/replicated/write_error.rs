@@ -1,17 +1,7 @@
-//! The error of the local write path. [`Refused`] is the error of a merge, and cannot gain variants.
+//! The error of the local write path. [`Refused`] is the error of a merge.
 
 use super::{Bound, Refused};
 use crate::causality::RowRefused;
-
-const REMOVED: &str = "this node is leaving or is no longer a member; rejoin or restart it to resume writes";
-#[cfg(feature = "alloc")]
-const NEEDS_LEVEL_1: &str =
-    "this write needs feature level 1, which starts when every member is reachable and runs version 0.1.2 or later";
-#[cfg(feature = "alloc")]
-const TOO_LARGE: &str = "the transaction writes more than 64 MiB; split it";
-#[cfg(feature = "alloc")]
-const TOO_LARGE_TO_LOG: &str =
-    "the transaction writes more than fits into one batch of the log (48 MiB in the service); split it";
 
 /// Why a local change was rejected. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,24 +52,25 @@ impl From<Refused> for WriteError {
 }
 
 impl WriteError {
-    /// The form in which released interfaces report the error. They have no variants for the newer causes.
+    /// The message of [`WriteError::Removed`].
+    pub(crate) const REMOVED: &str =
+        "this node is leaving or is no longer a member; rejoin or restart it to resume writes";
+
+    /// Why a peer's entry is refused, if accepting it takes a local change that has failed with this error.
     #[inline]
-    pub(crate) fn as_released(self) -> Refused {
+    pub(crate) fn for_peer(self) -> Refused {
         match self {
             Self::Full(bound) => Refused::Full(bound),
             Self::ClockAhead => Refused::ClockAhead,
             Self::Overflow => Refused::Overflow,
             Self::EndOfTime => Refused::EndOfTime,
-            Self::TooLong | Self::InvalidEntry => Refused::Unreadable,
             Self::Row(row) => Refused::Row(row),
             Self::Impostor => Refused::Impostor,
-            Self::Removed => Refused::Full(Bound::Own(&REMOVED)),
+            // Peers back off from a node that refuses entries as they do from a full one.
+            Self::Removed => Refused::Full(Bound::Own(&Self::REMOVED)),
+            Self::TooLong | Self::InvalidEntry => Refused::Unreadable,
             #[cfg(feature = "alloc")]
-            Self::NeedsLevel1 => Refused::Full(Bound::Own(&NEEDS_LEVEL_1)),
-            #[cfg(feature = "alloc")]
-            Self::TransactionTooLarge => Refused::Full(Bound::Own(&TOO_LARGE)),
-            #[cfg(feature = "alloc")]
-            Self::TransactionTooLargeToLog => Refused::Full(Bound::Own(&TOO_LARGE_TO_LOG)),
+            Self::NeedsLevel1 | Self::TransactionTooLarge | Self::TransactionTooLargeToLog => Refused::Unreadable,
         }
     }
 }
