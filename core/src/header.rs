@@ -118,8 +118,7 @@ pub struct Control {
     pub flush_ms: Option<u32>,
     /// The sender knows that all members have its state.
     pub stable: bool,
-    /// `old`: the digest is sent to a randomly chosen peer. On the wire the field is an empty list; version 0.1.0 fills
-    /// it with an earlier version vector of the sender.
+    /// `old`: the digest is sent to a randomly chosen peer. On the wire the field is an empty list.
     pub random: bool,
 }
 
@@ -161,8 +160,6 @@ pub enum Want {
 pub struct GcRound<'a> {
     /// The sender's current round.
     pub round: u32,
-    /// The epoch in which the sender creates dots. Only version 0.1.6 and earlier use it, to recognize a past epoch.
-    pub epoch: u64,
     /// The members that the sender has caught up with: it has everything that they had at the start of this round.
     pub reached: Holders<'a>,
 }

@@ -535,10 +535,9 @@ impl<'e, S: Product> Outgoing<'e, S> {
         &self.gossip.shared.agreement
     }
 
-    /// This node's GC round, its epoch, and the members it has reached in that round. `None` if this node knows of no
-    /// deletion.
+    /// This node's GC round, and the members it has reached in that round. `None` if this node knows of no deletion.
     #[must_use]
-    pub fn gc_round(&self) -> Option<(u32, u64, &'e Agreement<S>)> {
+    pub fn gc_round(&self) -> Option<(u32, &'e Agreement<S>)> {
         self.gossip.gc_round(self.selection.replica)
     }
 

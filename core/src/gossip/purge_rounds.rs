@@ -165,12 +165,12 @@ impl<S: Storage> Gossip<S> {
 impl<S: Product> Gossip<S> {
     /// See [`Outgoing::gc_round`](super::Outgoing::gc_round).
     #[inline]
-    pub(super) fn gc_round(&self, replica: &Replica<S>) -> Option<(u32, u64, &Agreement<S>)> {
+    pub(super) fn gc_round(&self, replica: &Replica<S>) -> Option<(u32, &Agreement<S>)> {
         let map = &replica.store.map;
         let (round, reached) = self.shared.gc.as_deref()?.progress();
         // The keyspace does not use these rounds.
         let is_needed = !map.uses_keyspace() && (map.tombstones() > 0 || map.watermark().stamp_us > 0);
-        is_needed.then(|| (round, self.shared.own.epoch(), reached))
+        is_needed.then_some((round, reached))
     }
 
     /// If this node has everything the peer has reported, merges the peer's round state and returns true. O(rows) if
@@ -182,7 +182,7 @@ impl<S: Product> Gossip<S> {
         same_view: bool,
         replica: &Replica<S>,
     ) -> bool {
-        let Some((GcRound { round, reached, .. }, theirs)) = header.gc_round.zip(header.sum) else { return false };
+        let Some((GcRound { round, reached }, theirs)) = header.gc_round.zip(header.sum) else { return false };
         if self.shared.gc.is_none() {
             return false;
         }

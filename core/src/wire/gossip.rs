@@ -61,11 +61,6 @@ impl Header<'_> {
         if self.echoed_incarnation == OF_VIEW {
             self.echoed_incarnation = receiver;
         }
-        if let Some(round) = &mut self.gc_round
-            && round.epoch == OF_VIEW
-        {
-            round.epoch = sender;
-        }
     }
 
     /// Writes the fields before the lists, including the name of the sender's `relay`. An explicit member set is
@@ -134,16 +129,11 @@ impl Header<'_> {
             out.unsigned(self.floor_us);
         }
 
-        let Some(GcRound { round, epoch, reached }) = &self.gc_round else { return };
+        let Some(GcRound { round, reached }) = &self.gc_round else { return };
         let digits = if let Holders::Listed(digits) = reached { Some(digits) } else { None };
         if out.written() + size::CUT_FIELD + digits.map_or(0, Digits::count) <= until {
             out.str(CUT);
             out.unsigned((*round).into());
-            // The epoch differs from the incarnation only on a node with a disk.
-            if *epoch != self.incarnation {
-                out.raw(b"@");
-                out.unsigned(*epoch);
-            }
             if let Some(digits) = digits {
                 out.raw(b":");
                 digits.iter().for_each(|digit| out.hex_digit(digit));

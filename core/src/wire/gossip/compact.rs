@@ -38,6 +38,7 @@ mod flag {
     pub(super) const NO_ROW: u32 = 1 << 10;
     pub(super) const FLOOR: u32 = 1 << 11;
     pub(super) const CUT: u32 = 1 << 12;
+    /// An epoch follows the number of the round. Only version 0.1.12 sends it, and it is skipped.
     pub(super) const EPOCH: u32 = 1 << 13;
     pub(super) const REACHED: u32 = 1 << 14;
     pub(super) const LEVEL: u32 = 1 << 15;
@@ -51,7 +52,7 @@ mod row {
     pub(super) const END: u64 = 0;
     /// The entries follow.
     pub(super) const DATA: u64 = 1;
-    /// The digest is sent to a random peer. Version 0.1.0 appends rows here, which are skipped.
+    /// The digest is sent to a random peer.
     pub(super) const OLD: u64 = 2;
     /// A row name follows as a string.
     pub(super) const TEXT: u64 = 3;
@@ -159,7 +160,7 @@ impl Form for Compact {
 
         // Drop optional fields, in this order, until the header fits.
         let optional_floor = if header.level.is_some() { 0 } else { flag::FLOOR };
-        for optional in [flag::CUT | flag::EPOCH | flag::REACHED, optional_floor, flag::LISTED] {
+        for optional in [flag::CUT | flag::REACHED, optional_floor, flag::LISTED] {
             let header_len = || length(|out: &mut Out<'_, Count>| write_fields(out, header, relay, flags));
             if flags & optional != 0 && out.written() + header_len() > until {
                 flags &= !optional;
@@ -271,7 +272,6 @@ fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
         (flag::FLOOR, header.floor_us > 0),
         (flag::LEVEL, header.level.is_some()),
         (flag::CUT, gc.is_some()),
-        (flag::EPOCH, gc.is_some_and(|gc| gc.epoch != header.incarnation)),
         (flag::REACHED, gc.is_some_and(|gc| listed(&gc.reached))),
     ];
     conditions.iter().fold(0, |flags, (flag, is_set)| flags | if *is_set { *flag } else { 0 })
@@ -336,9 +336,6 @@ fn write_fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Optio
         && let Some(gc) = &header.gc_round
     {
         varint(out, gc.round.into());
-        if has(flag::EPOCH) {
-            varint(out, gc.epoch);
-        }
         if let Holders::Listed(reached) = &gc.reached {
             write_digits(out, reached);
         }

@@ -195,7 +195,7 @@ impl<'a> Received<'a, Line<'a>> {
                 holders,
                 refuses: parse_refuses(message.get(Key::Refuses)),
                 floor_us: message.get(Key::GcWatermark).and_then(as_u64).unwrap_or(0),
-                gc_round: message.get(Key::Cut).and_then(|token| parse_gc_round(token, incarnation)),
+                gc_round: message.get(Key::Cut).and_then(parse_gc_round),
                 full: flag(Key::Full),
                 want: parse_want(message.get(Key::Want)),
                 number: message.msg_id,
@@ -336,21 +336,19 @@ fn parse_sum(token: Token<'_>) -> Option<Sum> {
     Some(Sum { vector: hex(vector)?, state: hex(state)? })
 }
 
-/// Parses `round[@epoch][:members]`. The epoch defaults to the sender's incarnation.
-fn parse_gc_round(token: Token<'_>, incarnation: u64) -> Option<GcRound<'_>> {
+/// Parses `round[:members]`.
+fn parse_gc_round(token: Token<'_>) -> Option<GcRound<'_>> {
     let text = core::str::from_utf8(as_text(token)?.raw()).ok()?;
     let (numbers, reached) = match split_at_byte(text, b':') {
         Some((numbers, digits)) => (numbers, Holders::Listed(Digits::Text(digits))),
         None => (text, Holders::Sender),
     };
-    let (round, epoch) = match split_at_byte(numbers, b'@') {
-        Some((round, epoch)) => (round, epoch.parse().ok()?),
-        None => (numbers, incarnation),
-    };
+    // Version 0.1.12 can append its epoch.
+    let round = split_at_byte(numbers, b'@').map_or(numbers, |(round, _epoch)| round);
 
     // Parsed as `u64`, so that devices do not link a second parser.
     let round = round.parse::<u64>().ok()?.try_into().ok()?;
-    Some(GcRound { round, epoch, reached })
+    Some(GcRound { round, reached })
 }
 
 /// Replaces `str::split_once`, which can add a panic site to the firmware.

@@ -1,6 +1,6 @@
 //! Upper bounds on the parts of a gossip message. All other message sizes are sums of these.
 //!
-//! Each bound includes a few spare bytes, which keep truncation points the same as in earlier versions.
+//! Each bound includes a few spare bytes, which are part of the format: the minimum message sizes follow from them.
 
 use super::super::encode::{Count, DEST, Out, SRC, length};
 use super::super::names::{Key, Kind};
@@ -41,7 +41,7 @@ const HEADER: usize = INC.len()
 const CLOSING: usize = WANT.len() + DELIMITER + MSG_ID.len() + LONG + END.len();
 /// The longest `floor`.
 pub(super) const FLOOR_FIELD: usize = FLOOR.len() + LONG;
-/// The longest `cut`, without its members.
+/// The longest `cut`, without its members. It has spare bytes for an epoch.
 pub(super) const CUT_FIELD: usize = CUT.len() + SHORT + DELIMITER + INCARNATION + 2 * DELIMITER;
 /// An empty digest.
 const EMPTY_DIGEST: usize = DIGEST.len() + DELIMITER;

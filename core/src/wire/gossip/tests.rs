@@ -35,7 +35,7 @@ struct Owned {
     agree: Option<(u64, Option<Option<Vec<u64>>>)>,
     refuses: Refuses,
     floor_us: u64,
-    cut: Option<(u32, u64, Option<Vec<u64>>)>,
+    cut: Option<(u32, Option<Vec<u64>>)>,
     full: bool,
     want: Want,
     number: Option<i64>,
@@ -51,13 +51,9 @@ impl Owned {
             Some((_, Some(None))) => Holders::All,
             Some((_, Some(Some(words)))) => Holders::Listed(Digits::Bits { words, count: 16 * words.len() - 4 }),
         };
-        let gc_round = self.cut.as_ref().map(|(round, epoch, words)| {
+        let gc_round = self.cut.as_ref().map(|(round, words)| {
             let digits = |words| Holders::Listed(Digits::Bits { words, count: 8 });
-            GcRound {
-                round: *round,
-                epoch: *epoch,
-                reached: words.as_ref().map_or(Holders::Sender, |words| digits(words)),
-            }
+            GcRound { round: *round, reached: words.as_ref().map_or(Holders::Sender, |words| digits(words)) }
         });
 
         Header {
@@ -176,7 +172,7 @@ fn messages() -> impl Strategy<Value = Owned> {
     let state = (prop::option::of(any::<(u64, u64)>()), prop::option::of((any::<u64>(), holders)), refuses);
 
     let reached = prop::option::of(prop::collection::vec(any::<u64>(), 1));
-    let deletion = (prop_oneof![Just(0), any::<u64>()], prop::option::of((some_u32(), incarnation(), reached)));
+    let deletion = (prop_oneof![Just(0), any::<u64>()], prop::option::of((some_u32(), reached)));
 
     let want = prop::sample::select(&[Want::Nothing, Want::Reply, Want::Gap]);
     let closing = (any::<bool>(), want, prop::option::of(0..=i64::MAX));
@@ -430,11 +426,11 @@ fn gc_fields_are_omitted_if_they_do_not_fit() {
     let mut owned = longest(&Tiny::LIMITS);
     let min = owned.header_len(usize::MAX);
     owned.floor_us = u64::MAX;
-    owned.cut = Some((u32::MAX, 0, Some(std::vec![5])));
+    owned.cut = Some((u32::MAX, Some(std::vec![5])));
 
     let all = min + size::FLOOR_FIELD + size::CUT_FIELD + 8;
-    // This test's epoch is 15 digits shorter than the maximum.
-    let written = all - 15;
+    // The field's size includes spare bytes, as many as `@` and the longest epoch take.
+    let written = all - 17;
     for (until, expected) in [(all, written), (all - 1, min + size::FLOOR_FIELD), (min, min)] {
         assert_eq!(owned.header_len(until), expected, "{until}");
     }

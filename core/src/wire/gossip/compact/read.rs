@@ -150,9 +150,11 @@ impl<'a> Cursor<'a> {
         let floor_us = if has(flag::FLOOR) { self.varint()? } else { 0 };
         let gc_round = if has(flag::CUT) {
             let round = self.small()?;
-            let epoch = if has(flag::EPOCH) { self.incarnation()? } else { incarnation };
+            if has(flag::EPOCH) {
+                self.incarnation()?;
+            }
             let reached = if has(flag::REACHED) { self.members()? } else { Holders::Sender };
-            Some(GcRound { round, epoch, reached })
+            Some(GcRound { round, reached })
         } else {
             None
         };
@@ -283,11 +285,7 @@ impl Compact {
         let (digest, mut mark) = cursor.rows(header.ranked)?;
         let random = mark == row::OLD;
         if random {
-            let (_old_rows, next_mark) = cursor.rows(header.ranked)?;
-            if next_mark == row::OLD {
-                return None;
-            }
-            mark = next_mark;
+            mark = cursor.varint().filter(|mark| matches!(*mark, row::END | row::DATA))?;
         }
 
         let data = if mark == row::DATA { Some(cursor.list(|cursor| cursor.skip_chunk(header.ranked))?) } else { None };

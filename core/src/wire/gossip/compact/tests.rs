@@ -54,7 +54,7 @@ const fn past_row(rank: u32, epoch: u64) -> Name<'static> {
 
 #[test]
 fn incarnations_in_the_view_are_omitted() {
-    let gc_round = Some(GcRound { round: 3, epoch: 70, reached: Holders::Sender });
+    let gc_round = Some(GcRound { round: 3, reached: Holders::Sender });
     let control = Some(Control { ord: 4, echoed: Some(Ack { ord: 5, held_ms: 6 }), ..Control::default() });
     let relay = Some(RowName::Rank(1, None));
     let sum = Some(Sum { vector: 1, state: 2 });
@@ -84,13 +84,6 @@ fn incarnations_in_the_view_are_omitted() {
     assert!(matches!(data.item(), Some(Item::Int(-42))));
     assert!(data.item().is_none());
     assert!(data.chunk().is_none());
-
-    // An epoch that differs from the sender's incarnation is encoded explicitly.
-    let header = Header { gc_round: Some(GcRound { round: 3, epoch: 69, reached: Holders::Sender }), ..header };
-    let message = ranked(1_000, (&header, None), &[], &[]);
-    let (_, mut read) = Compact::decode(&message).expect("an encoded message decodes");
-    read.header.name_incarnations(70, 80);
-    assert_eq!(read.header, header);
 }
 
 #[test]
@@ -125,7 +118,6 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
         floor_us: u64::MAX,
         gc_round: Some(GcRound {
             round: all,
-            epoch: 0,
             reached: Holders::Listed(Digits::Bits { words: &[1; 64], count: 1_024 }),
         }),
         ..Header::default()
@@ -243,4 +235,22 @@ proptest! {
         prop_assert_eq!(bytes.len(), varint_len(int));
         prop_assert_eq!(bytes.len(), (64 - int.leading_zeros() as usize).div_ceil(7).max(1));
     }
+}
+
+#[test]
+fn the_epoch_that_version_0_1_12_sends_with_a_round_is_skipped() {
+    let gc_round = Some(GcRound { round: 3, reached: Holders::Sender });
+    let header =
+        Header { ranked: true, sum: Some(Sum { vector: 1, state: 2 }), view: Some(3), gc_round, ..Header::default() };
+    let ours = ranked(1_000, (&header, None), &[], &[]);
+
+    // The flags are a varint of two bytes after the type. The round is followed only by the two bytes of the end.
+    let mut theirs = ours.clone();
+    theirs[2] |= (flag::EPOCH >> 7) as u8;
+    theirs.insert(ours.len() - 2, 69);
+
+    let (_, read) = Compact::decode(&theirs).expect("the message of version 0.1.12 decodes");
+    let (_, expected) = Compact::decode(&ours).expect("an encoded message decodes");
+    assert_eq!(read.header, expected.header);
+    assert_eq!(read.header.gc_round, gc_round);
 }
