@@ -24,7 +24,7 @@ use rumormill_core::gossip::Fanout;
 use rumormill_core::replicated::{BroadcastSet, Replicated};
 use rumormill_core::storage::{Heap, Limits, Storage};
 use rumormill_core::wire::{Item, Key, Message, Parser, Scratch, Token};
-use rumormill_core::{Config, Node, NodeIndex, Now, Transmit, Value};
+use rumormill_core::{Config, Node, NodeIndex, Now, Options, Transmit, Value};
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 use serde::{Deserialize as DeriveDeserialize, Serialize};
 
@@ -251,7 +251,9 @@ const LATER: Now = Now { wall_us: Some(1_700_000_000_500_000), ..Now::monotonic_
 impl Bench {
     fn new() -> Self {
         let limits = Limits { values: 1 << 17, dense_values: 1 << 20, keys: 1 << 10, ..Heap::LIMITS };
-        let node = Node::with_limits(Config { seed: 1, ..Config::default() }, limits);
+        let mut options = Options::new(Config { seed: 1, ..Config::default() });
+        options.limits = Some(limits);
+        let node = Node::with_options(options);
         let mut bench = Self { node: node.expect("the limits are valid"), output: Vec::with_capacity(64 << 10) };
         bench.handle_line(&init(NODES));
         bench

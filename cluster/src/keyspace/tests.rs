@@ -112,12 +112,11 @@ impl Fixture {
         let mut options = Options::new(Config { events: true, ..Config::default() });
         options.limits = Some(Limits { events, keys: 16_384, values: 16, ..Heap::LIMITS });
         options.raw_events = true;
-        options.tells_deletions = true;
         options.feature_level = 1;
 
         let clock = Clock::simulated(1 << 50);
         let mut node = Node::<Heap>::with_options(options).unwrap();
-        node.join("n1", ["n1"], clock.now()).unwrap();
+        node.join("n1", ["n1"], clock.now()).unwrap().report_all_deletions();
         let has_switched = node.member_mut().unwrap().require_level_1(clock.now());
         assert!(has_switched);
 

@@ -195,7 +195,7 @@ impl<S: Product> Engine<S> {
         let event = loop {
             let Some(event) = self.events.pop() else {
                 // Tombstones that were kept for their events can be purged now.
-                if self.tells_deletions && self.replica.store.map.tombstones() > 0 {
+                if self.reports_all_deletions && self.replica.store.map.tombstones() > 0 {
                     self.purge_tombstones();
                 }
                 return None;
@@ -223,10 +223,10 @@ impl<S: Product> Engine<S> {
 
     /// See [`Member::report_all_deletions`](crate::Member::report_all_deletions).
     pub(crate) fn report_all_deletions(&mut self) {
-        if self.tells_deletions {
+        if self.reports_all_deletions {
             return;
         }
-        self.tells_deletions = true;
+        self.reports_all_deletions = true;
 
         let has_purged = self.replica.watermark().stamp_us > 0;
         if !has_purged {
@@ -246,7 +246,7 @@ impl<S: Product> Engine<S> {
     /// See [`Member::release_deleted_keys`](crate::Member::release_deleted_keys).
     pub(crate) fn release_deleted_keys(&mut self) {
         if self.events.is_awaiting_poll() {
-            self.tells_deletions = false;
+            self.reports_all_deletions = false;
             self.purge_tombstones();
         }
     }

@@ -17,8 +17,7 @@ impl<S: Application> Member<S> {
     }
 
     /// Makes [`Member::poll_event`] report every deletion, as [`Applied::Deleted`](crate::Applied::Deleted) or as
-    /// [`Event::Lagged`]. Call it once, directly after joining or recovering. It turns on
-    /// [`Options::tells_deletions`](crate::Options::tells_deletions).
+    /// [`Event::Lagged`]. Call it once, directly after joining or recovering.
     ///
     /// An event finds a deleted key through its tombstone. By default, the node purges the tombstone as soon as all
     /// members have the deletion, which can be within the input that delivers it. No event is reported then.

@@ -168,7 +168,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     }
 
     #[doc(hidden)]
-    /// What the key's committed entries count in each of [`LwwMap::live_use`](crate::LwwMap::live_use). O(1).
+    /// What the key's committed entries count in each field of [`LwwMap::live_fill`](crate::LwwMap::live_fill). O(1).
     #[must_use]
     pub fn charges(&self) -> [usize; 3] {
         let all = self.resolved.merged().flat_map(|generation| self.view.map.charges_of(&self.key, generation.id));

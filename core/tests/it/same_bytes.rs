@@ -14,6 +14,7 @@ use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Batch, Config, Node, Now, Strategy, Transmit};
 use rumormill_sim::{Cluster, Condition, Disk, Machine};
 
+use crate::support::node_with_limits;
 use crate::support::wrapped::{Wrapped, Wrapper, poll_compact};
 use crate::support::{self, HOSTILE, Rng};
 
@@ -151,7 +152,7 @@ impl Run {
         let hash = Rc::clone(&self.hash);
 
         self.cluster.start(at, |seat| {
-            let mut node = Node::with_limits(seat.config(config), limits()).unwrap();
+            let mut node = node_with_limits(seat.config(config), limits()).unwrap();
             let body = format!(r#"{{"type":"init","msg_id":1,"node_id":"{}","node_ids":[{list}]}}"#, seat.id);
             let init = format!(r#"{{"src":"c0","dest":"{}","body":{body}}}"#, seat.id);
             node.handle_line(seat.now, init.as_bytes()).unwrap();

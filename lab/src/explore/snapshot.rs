@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use rumormill_core::causality::Sum;
 use rumormill_core::storage::{Heap, Storage as _};
-use rumormill_core::{Config, Instant, Node, Now, Rejected, Transmit};
+use rumormill_core::{Config, Instant, Node, Now, Options, Rejected, Transmit};
 
 use super::contents::Contents;
 use super::disk::Disk;
@@ -252,10 +252,13 @@ pub(super) fn boot<S: Application>(
 
 impl<S: Application> AnyNode<S> {
     fn new(config: Config, recipe: &Recipe, at: usize) -> Self {
+        let mut options = Options::new(config);
         let made = if recipe.is_small(at) {
-            Node::with_limits(config, Fewer::LIMITS).map(|node| Self::Small(Box::new(node)))
+            options.limits = Some(Fewer::LIMITS);
+            Node::with_options(options).map(|node| Self::Small(Box::new(node)))
         } else {
-            Node::with_limits(config, recipe.limits).map(|node| Self::Normal(Box::new(node)))
+            options.limits = Some(recipe.limits);
+            Node::with_options(options).map(|node| Self::Normal(Box::new(node)))
         };
         made.unwrap_or_else(|error| unreachable!("the options were validated earlier: {error}"))
     }

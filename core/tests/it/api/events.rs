@@ -44,8 +44,9 @@ fn events_report_every_change_despite_a_lost_message() {
                 cluster.start(at, |seat| {
                     let mut options = Options::new(seat.config(Config { strategy, events: true, ..Config::default() }));
                     options.limits = Some(Limits { keys: 4_096, events: 16_384, ..limits() });
-                    options.tells_deletions = true;
-                    Member::join_with_options(options, seat.id, ids, seat.now).unwrap()
+                    let mut member = Member::join_with_options(options, seat.id, ids, seat.now).unwrap();
+                    member.report_all_deletions();
+                    member
                 });
             }
 

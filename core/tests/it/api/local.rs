@@ -9,6 +9,7 @@ use rumormill_core::{
 use rumormill_sim::{Joined as _, Machine as _};
 use serde_json::{Value as Json, json};
 
+use crate::support::node_with_limits;
 use crate::support::reseeded;
 
 /// The initial wall time.
@@ -509,9 +510,9 @@ impl Sink for Full {
 fn fixed_storage_capacities_cannot_be_changed() {
     let limits = Limits { events: Tiny::LIMITS.events + 1, ..Tiny::LIMITS };
     let config = Config { max_message_bytes: 1_024, ..Config::default() };
-    assert!(matches!(Node::<Tiny>::with_limits(config, limits), Err(ConfigError::Capacity { .. })));
-    assert!(Node::<Tiny>::with_limits(config, Tiny::LIMITS).is_ok());
-    assert!(Node::<Heap>::with_limits(Config::default(), Limits { events: 10, ..Heap::LIMITS }).is_ok());
+    assert!(matches!(node_with_limits::<Tiny>(config, limits), Err(ConfigError::Capacity { .. })));
+    assert!(node_with_limits::<Tiny>(config, Tiny::LIMITS).is_ok());
+    assert!(node_with_limits::<Heap>(Config::default(), Limits { events: 10, ..Heap::LIMITS }).is_ok());
 
     let mut place = None;
     assert!(Node::<Tiny>::new_in(&mut place, Config { fanout: 0, ..config }).is_err());

@@ -182,13 +182,13 @@ struct Reported {
 }
 
 #[test]
-fn old_versions_see_expiring_keys_as_plain_keys() {
+fn raw_events_show_named_and_expiring_keys_as_they_are_stored() {
     let events = |raw_events| {
         let mut options = Options::new(Config { events: true, incarnation: 5, ..Config::default() });
         options.limits = Some(Limits { events: 64, ..large_limits(1) });
         options.raw_events = raw_events;
-        options.tells_deletions = true;
         let mut member = Member::<Heap>::join_with_options(options, "n1", ["n1"], at(0)).unwrap();
+        member.report_all_deletions();
 
         member.add_to_counter(at(0), "jobs", 3).unwrap();
         member.insert_into_set(at(0), "days", "mon").unwrap();

@@ -2,9 +2,10 @@
 //! flash.
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Change, Config, Member, Node, NodeIndex, Now, SinkFull, Value, fixed_storage};
+use rumormill_core::{Change, Config, Member, NodeIndex, Now, SinkFull, Value, fixed_storage};
 use rumormill_sim::{Cluster, Delay, Links, Speaker};
 
+use crate::support::node_with_limits;
 use crate::support::{Rng, each_strategy_with, for_seeds, reseed, reseeded, sample, seeds};
 
 fixed_storage! {
@@ -403,7 +404,7 @@ fn a_wait_backs_off_while_its_member_is_silent() {
 #[test]
 fn a_gateway_with_a_disk_confirms_only_what_it_has_saved() {
     let config = reseeded(Config { durable: true, ..Config::default() });
-    let mut node = Node::<Heap>::with_limits(config, crate::support::disk::limits()).unwrap();
+    let mut node = node_with_limits::<Heap>(config, crate::support::disk::limits()).unwrap();
     node.recover("s0", ["s0", "s1", "s2"]).unwrap().finish(NOW).unwrap();
     let gateway = node.member_mut().unwrap();
     let mut sensor = join("s2", Config::default());

@@ -13,6 +13,7 @@ use crate::support::disk::{
     DURABLE, Disk, ask, at, begun, begun_as, drain_output, limits, node, node_with, peer, receive, shows, sync,
     talk_once, write,
 };
+use crate::support::node_with_limits;
 use crate::support::{Rng, for_seeds};
 
 #[test]
@@ -124,7 +125,7 @@ fn full_disk_queues_reject_writes_without_side_effects() {
     for (limits, what) in
         [(Limits { held_replies: 4, ..limits() }, "replies"), (Limits { staged_bytes: 40, ..limits() }, "writes")]
     {
-        let mut node = Node::<Heap>::with_limits(DURABLE, limits).unwrap();
+        let mut node = node_with_limits::<Heap>(DURABLE, limits).unwrap();
         node.recover("n1", ["n1"]).unwrap().finish(at(0)).unwrap();
         let mut disk = Disk::default();
         sync(&mut node, &mut disk, at(0));

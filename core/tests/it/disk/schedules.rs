@@ -8,6 +8,7 @@ use crate::support::disk::{
     DURABLE, Disk, WALL_US, ask, at, begun, begun_as, drain_output, limits, node, node_with, peer, receive, recovered,
     shows, sync, talk_once, talk_with_loss, write,
 };
+use crate::support::node_with_limits;
 
 /// Counts the lines that contain `what`.
 fn count(lines: &[String], what: &str) -> usize {
@@ -108,7 +109,7 @@ fn live_on(records: &[u8]) {
     let next = disk.0.keys().last().unwrap() + 1;
     disk.0.insert(next, records.to_vec());
 
-    let mut node = Node::<Heap>::with_limits(Config { incarnation: 9, ..DURABLE }, limits()).unwrap();
+    let mut node = node_with_limits::<Heap>(Config { incarnation: 9, ..DURABLE }, limits()).unwrap();
     let mut recovery = node.recover("n1", ["n1", "n2", "n3"]).unwrap();
     let read = disk.0.iter().try_for_each(|(number, batch)| recovery.read(*number, batch));
     let outcome = read.and_then(|()| recovery.finish(at(1)));
@@ -239,7 +240,7 @@ fn strings_above_a_lowered_limit_are_not_reported_as_damage() {
     sync(&mut node, &mut disk, at(1));
 
     let shorter = Limits { text_bytes: 8, ..limits() };
-    let mut again = Node::<Heap>::with_limits(Config { incarnation: 9, ..DURABLE }, shorter).unwrap();
+    let mut again = node_with_limits::<Heap>(Config { incarnation: 9, ..DURABLE }, shorter).unwrap();
     let mut recovery = again.recover("n1", ["n1"]).unwrap();
     let read = disk.0.iter().try_for_each(|(number, batch)| recovery.read(*number, batch));
     assert_eq!(read, Err(RecoveryError::TooLong));
@@ -440,8 +441,8 @@ fn a_value_deleted_on_a_peer_is_also_deleted_on_disk() {
 
     let mut options = Options::new(Config { incarnation: 900, events: true, ..DURABLE });
     options.limits = Some(limits());
-    options.tells_deletions = true;
     let mut node = recovered(Node::with_options(options).unwrap(), &disk, ids, at(4_000));
+    node.member_mut().unwrap().report_all_deletions();
     assert_eq!(keys(&node), 1);
     for ms in 4_000..14_000 {
         // The peer never sees the value, so it cannot delete it again; it only reports that the dot has no entry.
@@ -492,7 +493,7 @@ fn the_first_write_after_a_restart_awaits_only_live_peers() {
 
 #[test]
 fn recovery_requires_a_durable_configuration() {
-    let mut node = Node::<Heap>::with_limits(Config { durable: false, ..DURABLE }, limits()).unwrap();
+    let mut node = node_with_limits::<Heap>(Config { durable: false, ..DURABLE }, limits()).unwrap();
     assert_eq!(node.recover("n1", ["n1"]).err(), Some(JoinError::NotDurable));
     assert!(node.join("n1", ["n1"], at(0)).is_ok(), "the node should still be able to join");
 }

@@ -1,6 +1,7 @@
 //! Many nodes join and leave, one after the other.
 
 use super::*;
+use crate::support::node_with_limits;
 
 /// The number of concurrent members.
 const MEMBERS: usize = 5;
@@ -9,7 +10,7 @@ const VALUES: i64 = 20;
 
 fn start_with_limits(cluster: &mut Sim, at: usize, ids: &[String], strategy: Strategy, limits: Limits) {
     cluster.start(at, |seat| {
-        let mut node = Node::with_limits(seat.config(with(strategy)), limits).unwrap();
+        let mut node = node_with_limits(seat.config(with(strategy)), limits).unwrap();
         node.join(seat.id, ids.iter().map(String::as_str), seat.now).unwrap();
         node
     });

@@ -73,7 +73,6 @@ impl Sample {
         });
         options.feature_level = self.level;
         options.adaptive_interval = self.is_service;
-        options.tells_deletions = self.is_service;
         options.raw_events = self.is_service;
         options.fast_transfers = self.is_service;
         options.large_entries = self.is_service;
@@ -138,6 +137,7 @@ impl Run {
 
         if self.sample.is_service {
             self.with(at, |member, _| {
+                member.report_all_deletions();
                 member.set_store_budget(BUDGET);
                 member.set_level_2_budget(StoreBudget { entry_bytes: 100, key_copies: 1, ..BUDGET });
             });
@@ -239,8 +239,8 @@ impl Run {
 
         let map = &member.store().map;
         let stats = member.deletion_stats();
-        self.record(&(map.len(), map.room(), map.tombstones(), map.hidden(), map.stored_entries(), map.order_bytes()));
-        self.record(&(map.used(), map.live_use(), map.packed_tombstones(), view.memory(), member.purge_backlog()));
+        self.record(&(map.len(), map.room(), map.tombstones(), map.hidden(), map.order_bytes()));
+        self.record(&(map.used(), map.live_fill(), map.packed_tombstones(), view.memory(), member.purge_backlog()));
         self.record(&(stats, member.digest(), member.feature_level()));
 
         let situations = [

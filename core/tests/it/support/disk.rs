@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Batch, Config, Member, Node, Now, Strategy};
 
+use super::node_with_limits;
 use crate::support::{Start, reseeded};
 
 /// The configuration of the node under test.
@@ -58,7 +59,7 @@ pub(crate) fn node(disk: &Disk, incarnation: u64, ids: &str, now: Now) -> Node<H
 /// Like [`node`], with other limits.
 pub(crate) fn node_with(limits: Limits, disk: &Disk, incarnation: u64, ids: &str, now: Now) -> Node<Heap> {
     let config = reseeded(Config { incarnation, ..DURABLE });
-    let node = Node::with_limits(config, limits).unwrap();
+    let node = node_with_limits(config, limits).unwrap();
     recovered(node, disk, ids, now)
 }
 

@@ -10,9 +10,10 @@ use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
+use rumormill_core::data_type::Application;
 use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Config, Member, Options, Strategy};
+use rumormill_core::{Config, ConfigError, Member, Node, Options, Strategy};
 pub(crate) use rumormill_sim::seeds::{reseed, sample, seeds};
 use rumormill_sim::{Cluster, Delay, Delivery, Links, Seat, State};
 
@@ -33,6 +34,13 @@ pub(crate) enum Start {
 
 impl Start {
     pub(crate) const ALL: [Self; 2] = [Self::Listed, Self::Alone];
+}
+
+/// A node with these capacities, and otherwise the default options.
+pub(crate) fn node_with_limits<S: Application>(config: Config, limits: Limits) -> Result<Node<S>, ConfigError> {
+    let mut options = Options::new(config);
+    options.limits = Some(limits);
+    Node::with_options(options)
 }
 
 /// The limits of a simulated node. They are small, so that thousands of nodes fit into memory.

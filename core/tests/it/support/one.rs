@@ -7,6 +7,7 @@ use rumormill_core::{Change, Config, Node, Now, Strategy, Transmit};
 use rumormill_sim::{EPOCH_US, Fate, Joined as _, Machine as _, Nodes};
 use serde_json::Value as Json;
 
+use super::node_with_limits;
 use crate::support::reseeded;
 
 /// A message to a peer.
@@ -63,7 +64,7 @@ impl One {
         let mut nodes = Nodes::new(1);
         // A device without a clock, unless a test gives it one.
         nodes.set_clock(0, None);
-        nodes.start(0, Node::with_limits(reseeded(config), limits).unwrap());
+        nodes.start(0, node_with_limits(reseeded(config), limits).unwrap());
 
         Self { nodes, now_us: 0, sent: Vec::new(), me: String::new(), msg_id: 1_000, without: without.to_vec() }
     }

@@ -317,13 +317,6 @@ impl<S: Storage> LwwMap<S> {
         (self.keyspace_totals().tombstones, self.charges(self.keyspace_totals().buried))
     }
 
-    #[doc(hidden)]
-    /// The number of entries, including tombstones and hidden ones, however they are charged.
-    #[must_use]
-    pub fn stored_entries(&self) -> usize {
-        self.slots.len() - self.free.len as usize + self.keyspace_totals().entries
-    }
-
     /// The typed key and the id of the generation in a place.
     pub(crate) fn generation_in(&self, place: u32) -> Option<(&str, GenerationId)> {
         let at = Self::at_place(place).filter(|at| Self::is_packed(*at))?;

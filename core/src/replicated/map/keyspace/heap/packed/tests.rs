@@ -117,7 +117,7 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
         let [_, switched, packed] = &mut replicas;
         switched.store.map.enable_level_2(&LIMITS);
         switched.store.map.recompute_fingerprint(&switched.causality);
-        let summary = |map: &LwwMap<Heap>| (map.fingerprint(), map.used(), map.live_use(), map.stored_entries());
+        let summary = |map: &LwwMap<Heap>| (map.fingerprint(), map.used(), map.live_fill());
         assert_eq!(summary(&switched.store.map), summary(&packed.store.map), "seed {seed}");
 
         // Freeing all entries leaves nothing behind.
@@ -154,7 +154,7 @@ fn a_hidden_generation_is_freed_head_first_and_keeps_its_tombstones() {
         ID.stamp_us + 1,
     );
     let map = &mut replica.store.map;
-    assert_eq!((map.queued(Stage::Hidden), map.typed_keys(0), map.live_use()[1].unwrap().0), (501, 0, 0));
+    assert_eq!((map.queued(Stage::Hidden), map.typed_keys(0), map.live_fill().text_bytes.used), (501, 0, 0));
 
     let mut freed = Vec::new();
     while let Some((at, _)) = map.first_queued(Stage::Hidden) {
