@@ -146,15 +146,15 @@ pub enum Timer {
     /// The next action of strategy `relay`: an uplink, flush, acknowledgement, request or probe.
     Relay,
     /// The node announces itself, or moves to a larger incarnation number.
-    #[doc(alias = "Incarnation")]
-    Session,
+    Incarnation,
     /// A batch is due for the disk: call [`Member::poll_persist`](crate::Member::poll_persist).
     Persist,
 }
 
 impl Timer {
     /// All timers.
-    pub const ALL: [Self; 6] = [Self::Push, Self::Tick, Self::AntiEntropy, Self::Relay, Self::Session, Self::Persist];
+    pub const ALL: [Self; 6] =
+        [Self::Push, Self::Tick, Self::AntiEntropy, Self::Relay, Self::Incarnation, Self::Persist];
 }
 
 /// When and why [`Member::handle_timeout`](crate::Member::handle_timeout) has to be called.

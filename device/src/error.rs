@@ -125,14 +125,14 @@ impl From<ConfigError> for StartError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
-pub enum Refused {
+pub enum ReceiveError {
     /// The datagram is not authentic, or is a replay.
     Dropped(Dropped),
     /// The node rejected the message.
     Rejected(Rejected),
 }
 
-impl core::fmt::Display for Refused {
+impl core::fmt::Display for ReceiveError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::Dropped(why) => why.fmt(f),
@@ -141,4 +141,4 @@ impl core::fmt::Display for Refused {
     }
 }
 
-impl core::error::Error for Refused {}
+impl core::error::Error for ReceiveError {}

@@ -17,8 +17,7 @@ const SUSPENSION_THRESHOLD: Duration = Duration::from_millis(4_250);
 
 /// What the process was doing since the last clock check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(alias = "Activity")]
-pub enum Doing {
+pub enum Activity {
     /// Waiting for input, for at most one [`BEAT`].
     Waiting,
     /// Handling lines and timers.
@@ -47,18 +46,18 @@ impl Standstill {
     }
 
     /// Returns whether the process was suspended since the last call.
-    pub fn look(&mut self, doing: Doing) -> bool {
+    pub fn look(&mut self, activity: Activity) -> bool {
         let previous_check = std::mem::replace(&mut self.checked, Instant::now());
         let gap = previous_check.elapsed();
         let continued = self.continued.swap(false, Ordering::Relaxed);
-        is_suspension(doing, gap, continued)
+        is_suspension(activity, gap, continued)
     }
 }
 
-fn is_suspension(doing: Doing, gap: Duration, continued: bool) -> bool {
-    match doing {
-        Doing::Waiting | Doing::Handling => gap > SUSPENSION_THRESHOLD,
-        Doing::Blocked => gap > SUSPENSION_THRESHOLD && continued,
+fn is_suspension(activity: Activity, gap: Duration, continued: bool) -> bool {
+    match activity {
+        Activity::Waiting | Activity::Handling => gap > SUSPENSION_THRESHOLD,
+        Activity::Blocked => gap > SUSPENSION_THRESHOLD && continued,
     }
 }
 
@@ -66,35 +65,35 @@ fn is_suspension(doing: Doing, gap: Duration, continued: bool) -> bool {
 mod tests {
     use super::*;
 
-    const ALL: [Doing; 3] = [Doing::Waiting, Doing::Handling, Doing::Blocked];
+    const ALL: [Activity; 3] = [Activity::Waiting, Activity::Handling, Activity::Blocked];
 
     #[test]
     fn a_gap_within_the_limit_is_not_a_suspension() {
-        for doing in ALL {
+        for activity in ALL {
             for continued in [false, true] {
-                assert!(!is_suspension(doing, BEAT, continued), "{doing:?}");
-                assert!(!is_suspension(doing, Duration::from_millis(3_750) + BEAT, continued), "{doing:?}");
+                assert!(!is_suspension(activity, BEAT, continued), "{activity:?}");
+                assert!(!is_suspension(activity, Duration::from_millis(3_750) + BEAT, continued), "{activity:?}");
             }
         }
     }
 
     #[test]
     fn a_long_stop_is_a_suspension_in_any_state() {
-        for doing in ALL {
-            assert!(is_suspension(doing, Duration::from_secs(5), true), "{doing:?}");
+        for activity in ALL {
+            assert!(is_suspension(activity, Duration::from_secs(5), true), "{activity:?}");
         }
     }
 
     #[test]
     fn a_slow_reader_is_not_a_suspension() {
-        assert!(!is_suspension(Doing::Blocked, Duration::from_secs(60), false));
+        assert!(!is_suspension(Activity::Blocked, Duration::from_secs(60), false));
     }
 
     #[test]
     fn each_check_resets_the_gap() {
         let mut standstill = Standstill::watch();
         standstill.checked -= Duration::from_secs(10);
-        assert!(standstill.look(Doing::Waiting));
-        assert!(!standstill.look(Doing::Waiting));
+        assert!(standstill.look(Activity::Waiting));
+        assert!(!standstill.look(Activity::Waiting));
     }
 }

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use crate::backlog;
 use crate::input::{BLOCK, Lines};
 use crate::output::Output;
-use crate::standstill::{BEAT, Doing, Standstill};
+use crate::standstill::{Activity, BEAT, Standstill};
 
 /// The buffers of stdin and stdout.
 pub(crate) struct Stdio {
@@ -48,7 +48,7 @@ impl Stdio {
 
     /// Records a wait for the disk, so that it is not mistaken for a suspension.
     pub(crate) fn record_wait(&mut self) {
-        self.standstill.look(Doing::Blocked);
+        self.standstill.look(Activity::Blocked);
     }
 
     /// Reads the available input after a poll. Returns false at end of input.
@@ -59,13 +59,13 @@ impl Stdio {
         if self.more_is_likely {
             // The poll was skipped, so this read can block.
             let is_open = self.read_block()?;
-            if self.detect_suspension(node, Doing::Blocked) {
+            if self.detect_suspension(node, Activity::Blocked) {
                 self.drop_stale_input(node);
             }
             return Ok(is_open);
         }
 
-        if self.detect_suspension(node, Doing::Waiting) {
+        if self.detect_suspension(node, Activity::Waiting) {
             self.drop_stale_input(node);
             return Ok(true);
         }
@@ -75,8 +75,8 @@ impl Stdio {
 
     /// Whether the process was suspended since the last check, which makes queued lines stale. Before `init` no client
     /// is waiting, so nothing is stale.
-    fn detect_suspension(&mut self, node: &Node<impl Application>, doing: Doing) -> bool {
-        let was_suspended = self.standstill.look(doing);
+    fn detect_suspension(&mut self, node: &Node<impl Application>, activity: Activity) -> bool {
+        let was_suspended = self.standstill.look(activity);
         was_suspended && self.clients_wait && node.member().is_some()
     }
 
@@ -104,14 +104,14 @@ impl Stdio {
 
         let mut written = 0;
         let mut end = self.out.len();
-        if self.detect_suspension(node, Doing::Handling) {
+        if self.detect_suspension(node, Activity::Handling) {
             end = self.drop_stale_output(node, written);
         }
 
         while written < end {
             let count = write_stdout(&self.out.bytes()[written..end])?;
             written += count;
-            if self.detect_suspension(node, Doing::Blocked) {
+            if self.detect_suspension(node, Activity::Blocked) {
                 end = self.drop_stale_output(node, written);
             }
         }

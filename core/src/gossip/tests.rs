@@ -38,7 +38,7 @@ fn an_uncontacted_node_starts_after_12_s() {
     for strategy in Strategy::ALL {
         let mut gossip = gossip(&[]);
         gossip.use_strategy(strategy, MS(0));
-        assert_eq!(gossip.next_timeout(), Some(Wakeup { at: MS(12_000), why: Timer::Session }));
+        assert_eq!(gossip.next_timeout(), Some(Wakeup { at: MS(12_000), why: Timer::Incarnation }));
         assert!(!gossip.is_due(MS(11_999)) && gossip.is_due(MS(12_000)));
         gossip.timeout(1, &nothing(), MS(12_000));
         assert!(gossip.is_started());
@@ -55,7 +55,7 @@ fn a_contacted_node_does_not_poll_immediately() {
         gossip.timeout(1, &nothing(), MS(100));
         assert!(written(&mut gossip).is_empty());
         let next = gossip.next_timeout().unwrap();
-        assert!(next.why != Timer::Session && next.at < MS(12_000));
+        assert!(next.why != Timer::Incarnation && next.at < MS(12_000));
     }
 }
 

@@ -62,7 +62,7 @@ impl Timer {
             | Self::Restart
             | Self::Recovery
             | Self::Wait
-            | Self::Handover => output::Timer::Session,
+            | Self::Handover => output::Timer::Incarnation,
             Self::Push => output::Timer::Push,
             Self::Tick => output::Timer::Tick,
             Self::Exchange | Self::Probe => output::Timer::AntiEntropy,

@@ -6,7 +6,7 @@ use rumormill_core::{
     OwnedEvent, Receipt, Recovered, RecoveryError, Rejected, SinkFull, Skipped, Standing, Stats, Sum, Ticket, Timer,
     Transmit, Undone, UpdateError, Wakeup,
 };
-use rumormill_device::{Refused, StartError};
+use rumormill_device::{ReceiveError, StartError};
 use rumormill_seal::LeaseError;
 
 const fn implements_format<T: defmt::Format>() {}
@@ -18,5 +18,5 @@ const _: () = {
     implements_format::<(DeletionStats, Recovered, Skipped, Standing, Stats)>();
     implements_format::<(Dot, Instant, NodeIndex, Now, Timer, Transmit, Wakeup)>();
     implements_format::<(Batch, Receipt, Sum, Ticket)>();
-    implements_format::<(LeaseError, Refused, StartError)>();
+    implements_format::<(LeaseError, ReceiveError, StartError)>();
 };

@@ -6,7 +6,7 @@ use rumormill_core::causality::Sum;
 use rumormill_core::id::NodeIndex;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Change, Config, Instant, Member, Now, Rejected, Transmit, Value, fixed_storage};
-use rumormill_device::{Device, Refused, buffer_bytes};
+use rumormill_device::{Device, ReceiveError, buffer_bytes};
 use rumormill_seal::{Seal, ShortTag};
 use rumormill_sim::seeds::{is_full, reseed, seeds};
 use rumormill_sim::{Cluster, Delay, Links, Machine, Seat, State};
@@ -89,7 +89,7 @@ impl Machine for Node {
         };
         match self {
             Self::Sensor(device, _) => match device.receive(now, &mut datagram) {
-                Err(Refused::Rejected(why)) => Err(why),
+                Err(ReceiveError::Rejected(why)) => Err(why),
                 // The sender's new incarnation is not known yet, or this is a late duplicate.
                 Ok(()) | Err(_) => Ok(()),
             },
