@@ -4,21 +4,25 @@
 //! restart, or any earlier frame arriving at any node. Node 0 is a gateway that stays on. A sensor restarts only when
 //! it reports that the gateway has its state, so the final state is known exactly.
 
+mod sensor;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use sensor::Sensor;
 
 const IDS: [&str; 10] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
 const STEPS_MAX: usize = 200;
 
 /// The set, the counter and the keys of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Contents {
-    pub set: BTreeSet<i64>,
-    pub counter: i128,
-    pub keys: BTreeMap<i64, i64>,
+struct Contents {
+    set: BTreeSet<i64>,
+    counter: i128,
+    keys: BTreeMap<i64, i64>,
 }
 
 #[derive(Clone, Copy)]
-pub enum Input<'a> {
+enum Input<'a> {
     Broadcast(i64),
     Add,
     Write(i64, i64),
@@ -28,44 +32,12 @@ pub enum Input<'a> {
     Overhear(&'a str, &'a [u8]),
 }
 
-/// A node of any version of the core.
-pub trait Sensor {
-    /// Returns the frames that the node then sends, with their recipients.
-    fn handle(&mut self, ms: u64, input: Input<'_>) -> Vec<(usize, Vec<u8>)>;
-    fn due_ms(&self) -> Option<u64>;
-    fn sum(&self) -> (u64, u64);
-    fn contents(&self) -> Contents;
-    /// The incarnation of a peer, if the node reports that it has the same state.
-    fn agreeing(&self, peer: usize) -> Option<u64>;
-    /// How many members are known to have all changes of this node.
-    fn reported_copies(&mut self) -> usize;
-}
-
-/// Starts node `at` of these ids in an incarnation, at a time in milliseconds.
-pub type Boot = fn(usize, &[&str], u64, u64) -> Box<dyn Sensor>;
-
-/// The nodes of this checkout. `testing/checks/released/overhearing.rs` includes the same file for a released core.
-pub mod current {
-    use rumormill_core as version;
-
-    include!("overheard/sensor.rs");
-
-    fn overhear(node: &mut Member<Field>, now: Now, from: &str, frame: &[u8]) {
-        node.handle_overheard(now, from, frame).expect("the frame is valid");
-    }
-}
-
 /// # Panics
 /// If an invariant is violated.
 pub fn check(script: &[u8]) {
-    check_with(script, current::boot);
-}
-
-/// Like [`check`], with other nodes.
-pub fn check_with(script: &[u8], boot: Boot) {
     let Some((size, steps)) = script.split_first() else { return };
     let ids = &IDS[..[3, 3, 4, 10][usize::from(size % 4)]];
-    let mut world = World { nodes: (0..ids.len()).map(|at| boot(at, ids, 1, 0)).collect(), ..World::default() };
+    let mut world = World { nodes: (0..ids.len()).map(|at| Sensor::boot(at, ids, 1, 0)).collect(), ..World::default() };
     world.incarnations = vec![1; ids.len()];
     world.held = (0..ids.len()).map(|at| HeldState { node: at, incarnation: 1, sum: world.nodes[at].sum() }).collect();
 
@@ -74,7 +46,7 @@ pub fn check_with(script: &[u8], boot: Boot) {
         world.ms += 2;
         match kind % 16 {
             0..=3 => world.change(at, argument, number),
-            4 if at > 0 && world.nodes[at].agreeing(0).is_some() => world.restart(at, boot),
+            4 if at > 0 && world.nodes[at].agreeing(0).is_some() => world.restart(at),
             // Nobody overhears, and the node receives nothing.
             4 | 5 => world.run(20 * u64::from(argument), |to, listener| to == listener && to != at),
             // Everybody overhears, and the node misses the frames that are addressed to it.
@@ -125,7 +97,7 @@ struct Holders {
 
 #[derive(Default)]
 struct World {
-    nodes: Vec<Box<dyn Sensor>>,
+    nodes: Vec<Sensor>,
     incarnations: Vec<u64>,
     ms: u64,
     /// All frames so far. Those from `in_flight_from` on are in flight.
@@ -164,9 +136,9 @@ impl World {
         self.input(at, input);
     }
 
-    fn restart(&mut self, at: usize, boot: Boot) {
+    fn restart(&mut self, at: usize) {
         self.incarnations[at] += 1;
-        self.nodes[at] = boot(at, &IDS[..self.nodes.len()], self.incarnations[at], self.ms);
+        self.nodes[at] = Sensor::boot(at, &IDS[..self.nodes.len()], self.incarnations[at], self.ms);
         self.holders.retain(|_, holders| holders.writer != at);
         self.input(at, Input::Timer);
 

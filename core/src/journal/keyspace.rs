@@ -10,7 +10,6 @@ use crate::storage::Storage;
 const ANCHOR: Tag = Tag(b'a');
 const OPEN: Tag = Tag(b'h');
 const CLOSE: Tag = Tag(b'c');
-/// Versions before 0.1.5 ignore this entry.
 const TRANSACTION: Tag = Tag(b't');
 
 fn range_entry<S: Storage>(tag: Tag, causality: &Causality<S>, range: Range) -> Entry<'_> {

@@ -111,7 +111,8 @@ impl<S: Application> Pair<S> {
 
         // A line never runs the timers of feature level 1, because its reply may refer to a value that they remove.
         let has_keyspace = self.node.member().is_some_and(|member| member.feature_level() > 0);
-        let is_due = self.node.poll_timeout().is_some_and(|wakeup| wakeup.why == Timer::Incarnation && wakeup.at <= now.at);
+        let is_due =
+            self.node.poll_timeout().is_some_and(|wakeup| wakeup.why == Timer::Incarnation && wakeup.at <= now.at);
         if has_keyspace && is_due {
             gossip.extend(self.handle_timeout(now, sink_bytes));
         }

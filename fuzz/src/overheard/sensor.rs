@@ -1,11 +1,11 @@
-// `Sensor` for the core that the including module imports as `version`. That module also defines `overhear`.
+//! A node of the fleet, and what the checks read from it.
 
-use version::storage::Limits;
-use version::{Change, Config, Instant, Member, NodeIndex, Now, Value};
+use rumormill_core::storage::Limits;
+use rumormill_core::{Change, Config, Instant, Member, NodeIndex, Now, Value, fixed_storage};
 
-use crate::overheard::{Contents, Input, Sensor};
+use super::{Contents, Input};
 
-version::fixed_storage! {
+fixed_storage! {
     struct Field { nodes: 10, rows: 40, known_peers: 10, values: 256, keys: 20, rumors: 8, ..Limits::LEAST }
 }
 
@@ -13,43 +13,48 @@ fn now(ms: u64) -> Now {
     Now { at: Instant::from_millis(ms), wall_us: Some(1_700_000_000_000_000 + 1_000 * ms) }
 }
 
-/// See [`Boot`](crate::overheard::Boot).
-pub fn boot(at: usize, ids: &[&str], incarnation: u64, ms: u64) -> Box<dyn Sensor> {
-    let config = Config { incarnation, ..Config::default() };
-    Box::new(Member::<Field>::join(config, ids[at], ids.iter().copied(), now(ms)).expect("the settings are valid"))
-}
+pub(super) struct Sensor(Box<Member<Field>>);
 
-impl Sensor for Member<Field> {
-    fn handle(&mut self, ms: u64, input: Input<'_>) -> Vec<(usize, Vec<u8>)> {
-        let mut update = |change| _ = self.update(now(ms), change).expect("there is enough capacity");
+impl Sensor {
+    /// Starts node `at` of these ids in an incarnation, at a time in milliseconds.
+    pub(super) fn boot(at: usize, ids: &[&str], incarnation: u64, ms: u64) -> Self {
+        let config = Config { incarnation, ..Config::default() };
+        Self(Box::new(Member::join(config, ids[at], ids.iter().copied(), now(ms)).expect("the settings are valid")))
+    }
+
+    /// Returns the frames that the node then sends, with their recipients.
+    pub(super) fn handle(&mut self, ms: u64, input: Input<'_>) -> Vec<(usize, Vec<u8>)> {
+        let mut update = |change| _ = self.0.update(now(ms), change).expect("there is enough capacity");
         match input {
             Input::Broadcast(value) => update(Change::Broadcast(Value::Int(value))),
             Input::Add => update(Change::Add(1)),
             Input::Write(key, value) => update(Change::Write { key: Value::Int(key), value: Value::Int(value) }),
             Input::Delete(key) => update(Change::Delete { key: Value::Int(key) }),
-            Input::Timer => self.handle_timeout(now(ms)),
-            Input::Receive(from, frame) => self.handle_compact(now(ms), from, frame).expect("the frame is valid"),
-            Input::Overhear(from, frame) => overhear(self, now(ms), from, frame),
+            Input::Timer => self.0.handle_timeout(now(ms)),
+            Input::Receive(from, frame) => self.0.handle_compact(now(ms), from, frame).expect("the frame is valid"),
+            Input::Overhear(from, frame) => self.0.handle_overheard(now(ms), from, frame).expect("the frame is valid"),
         }
 
         let mut frames = Vec::new();
         loop {
             let mut frame = Vec::new();
-            let Some(to) = self.poll_compact(now(ms), 222, &mut frame).expect("the frame fits") else { return frames };
+            let Some(to) = self.0.poll_compact(now(ms), 222, &mut frame).expect("the frame fits") else {
+                return frames;
+            };
             frames.push((to.at(), frame));
         }
     }
 
-    fn due_ms(&self) -> Option<u64> {
-        Some(self.poll_timeout()?.at.as_micros().div_ceil(1_000))
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        Some(self.0.poll_timeout()?.at.as_micros().div_ceil(1_000))
     }
 
-    fn sum(&self) -> (u64, u64) {
-        (self.digest().vector, self.digest().state)
+    pub(super) fn sum(&self) -> (u64, u64) {
+        (self.0.digest().vector, self.0.digest().state)
     }
 
-    fn contents(&self) -> Contents {
-        let store = self.store();
+    pub(super) fn contents(&self) -> Contents {
+        let store = self.0.store();
         let entry = |key| match store.map.get(Value::Int(key))?.0 {
             Value::Int(value) => Some((key, value)),
             Value::Text(_) => unreachable!("no string was written"),
@@ -58,12 +63,14 @@ impl Sensor for Member<Field> {
         Contents { set, counter: store.counter.value(), keys: (0..20).filter_map(entry).collect() }
     }
 
-    fn agreeing(&self, peer: usize) -> Option<u64> {
+    /// The incarnation of a peer, if the node reports that it has the same state.
+    pub(super) fn agreeing(&self, peer: usize) -> Option<u64> {
         let peer = NodeIndex(peer as u32);
-        self.standing(peer, Instant::ZERO).agrees.then(|| self.gossip().incarnation_of(peer).unwrap_or(0))
+        self.0.standing(peer, Instant::ZERO).agrees.then(|| self.0.gossip().incarnation_of(peer).unwrap_or(0))
     }
 
-    fn reported_copies(&mut self) -> usize {
-        self.copies(self.latest_change())
+    /// How many members are known to have all changes of this node.
+    pub(super) fn reported_copies(&mut self) -> usize {
+        self.0.copies(self.0.latest_change())
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! The departing node therefore repeats a request, which lists the dead dots beyond gaps. The peer makes them holes,
 //! repairs itself from the sender, and responds once the result is durable. The request is a `Holdings` probe with the
-//! flag `full`. Version 0.1.6 and earlier ignore the flag, and respond immediately.
+//! flag `full`.
 
 use super::ranges::{RangeWriter, visit_ranges};
 use super::{Context, Engine, KeyspaceState, SkipKind};
