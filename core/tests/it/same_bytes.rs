@@ -30,15 +30,15 @@ const EXPECTED: [u64; SAMPLES] = [
     0xdeb6cacc325a224c,
     0x63207b94b75ea694,
     0xa9d373f7df8b5747,
-    0xb4b63e35fd703290,
-    0x7f3180b625d38dda,
-    0xbbb1b24c1185407d,
+    0x33a64bd5cee38653,
+    0x0e84a4e232dee488,
+    0x702fb221ac76bccf,
     0xe327ae5503f8debc,
     0x0224a61cfb678f04,
     0xd9e32c639d338bc0,
-    0x5567304e722cc379,
-    0x77b846f104dde9a9,
-    0x712090f1df13806e,
+    0x7dcb06d00ac1bf92,
+    0xe683f70a51026e57,
+    0xdfe2c103d0a1d5fa,
 ];
 
 /// FNV-1a.

@@ -49,7 +49,7 @@ fn node_component_sizes_are_stable() {
         ClientProtocol<Small>: 4_440,
         Parser: if cfg!(feature = "fast") { 760 } else { 0 },
         Config: 48,
-        Stats: 296,
+        Stats: 304,
         Reply: 288,
     }
 }

@@ -41,12 +41,12 @@ const SAMPLES: [Sample; 6] = [
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES.len()] = [
-    0x0405ad2a8a19c4cf,
-    0x9a72204b80382fd0,
-    0xca9b220eff39f075,
-    0x5f79653c53f6f339,
-    0xeebbe71fc414cbfa,
-    0x54f69a22f394dbf1,
+    0xe4cbf21708019168,
+    0xeb6f1e450442a5a8,
+    0xf4d83ca9e104d2a6,
+    0xfd3324cbf8e7e104,
+    0xa859b128b689d177,
+    0xe550c0e12d18470c,
 ];
 
 /// What the runs with one hash have in common. They differ in their strategy.
