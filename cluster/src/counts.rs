@@ -60,6 +60,8 @@ counts! {
     Replaced = links_refused "replaced",
     /// The peer belongs to another cluster.
     OtherCluster = links_refused "other_cluster",
+    /// The peer has to be upgraded first.
+    Incompatible = links_refused "incompatible",
     /// The connection limit was reached.
     TooManyLinks = links_refused "too_many",
     /// HTTP requests by status class.

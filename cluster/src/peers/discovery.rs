@@ -163,7 +163,7 @@ pub(super) enum Report {
 pub(super) struct Survey {
     /// The first lookup of a host or the first probe of an address has not ended.
     pub(super) is_pending: bool,
-    /// A node has answered without being authenticated. It may have the cluster's data.
+    /// A node has answered, but is not authenticated or not compatible. It may have the cluster's data.
     pub(super) is_refused: bool,
     /// The number of hosts and addresses that have not answered.
     pub(super) unanswered: usize,

@@ -3,6 +3,7 @@
 //! A test polls for a condition, with a timeout that is generous on any machine.
 
 mod capacity;
+mod compatibility;
 mod detection;
 mod discovery;
 #[cfg(feature = "redis")]
@@ -336,7 +337,7 @@ impl Guest {
             seen: None,
             clock_us,
             members: None,
-            version: None,
+            version: Some(env!("CARGO_PKG_VERSION").into()),
             metadata: None,
             cluster: None,
             is_probe: false,

@@ -88,6 +88,8 @@ close_reasons! {
     OtherClusterName = 10 "the nodes belong to different clusters: their --cluster-name differs",
     /// The node has no cluster identity yet, and the peer is not one of its seeds.
     TryingSeeds = 11 "the node is still trying to join through its own seeds",
+    /// The peer's version is no longer supported. Such a peer does not know this code, and shows the text that it gets.
+    OldVersion = 12 "the node needs peers of version 0.1.12 or later; first do a rolling upgrade to 0.1.12",
 }
 
 impl CloseReason {

@@ -148,9 +148,8 @@ fn exit_codes_distinguish_not_found_from_failure() {
         (nowhere, "get a", 3),
         (nowhere, "ready", 3),
         (nowhere, "export", 3),
-        // As in version 0.1.0.
-        (nowhere, "put a 1", 1),
-        (nowhere, "health", 1),
+        (nowhere, "put a 1", 3),
+        (nowhere, "health", 3),
     ] {
         let args: Vec<_> = ["ctl", "--node", address].into_iter().chain(command.split(' ')).collect();
         assert_eq!(output(&args).status.code(), Some(code), "{address} {command}");
