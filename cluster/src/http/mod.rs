@@ -13,8 +13,8 @@ mod import;
 mod import_key;
 pub mod in_force;
 mod keys;
-mod legacy;
 mod list;
+mod maelstrom;
 mod named;
 mod operation;
 mod page;
@@ -159,11 +159,11 @@ pub fn router(app: App) -> Router {
         .route("/", get(page::page))
         .route("/page.css", get(page::style))
         .route("/page.js", get(page::script))
-        .route("/set", get(legacy::set).post(legacy::add_to_set))
-        .route("/counter", get(legacy::counter).post(legacy::add_to_counter))
-        .route("/store", get(legacy::store))
-        .route("/store/", get(legacy::get_empty).delete(legacy::delete_empty))
-        .route("/store/{key}", get(legacy::get).put(legacy::put).delete(legacy::delete))
+        .route("/set", get(maelstrom::set).post(maelstrom::add_to_set))
+        .route("/counter", get(maelstrom::counter).post(maelstrom::add_to_counter))
+        .route("/store", get(maelstrom::store))
+        .route("/store/", get(maelstrom::get_empty).delete(maelstrom::delete_empty))
+        .route("/store/{key}", get(maelstrom::get).put(maelstrom::put).delete(maelstrom::delete))
         .route("/keys", get(keys::list))
         .route("/counters", get(named::counters))
         .route("/sets", get(named::sets))

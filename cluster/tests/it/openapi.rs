@@ -80,7 +80,10 @@ async fn the_document_has_exactly_the_routes_methods_and_parameters_of_the_api()
     }
 
     // The endpoints of version 0.1.0 ignore unknown parameters, so theirs are taken from the source.
-    let read =
-        [literals("legacy.rs", " text("), literals("legacy.rs", "query.get("), literals("operation.rs", "word ==")];
+    let read = [
+        literals("maelstrom.rs", " text("),
+        literals("maelstrom.rs", "query.get("),
+        literals("operation.rs", "word =="),
+    ];
     assert_eq!(unchecked, read.into_iter().flatten().collect());
 }

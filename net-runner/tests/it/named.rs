@@ -46,7 +46,7 @@ fn two_nodes_share_a_named_counter_and_a_set() {
         ("GET", "/sets/a%2Fb/x%2Fy", "", 200, "{}"),
         ("GET", "/sets/a%2Fb/x", "", 404, "not in the set"),
         ("GET", "/counters/jobs", "", 404, "counter not found"),
-        // The legacy endpoints do not show them.
+        // The endpoints of the Maelstrom interface do not show them.
         ("GET", "/keys", "", 200, r#"{"entries":[],"count":0}"#),
         ("GET", "/store", "", 200, r#"{"entries":[],"count":0}"#),
         ("GET", "/set", "", 200, r#"{"values":[],"count":0}"#),

@@ -17,17 +17,18 @@ fn head(node: &Node, path: &str, headers: &str) -> String {
 fn no_write_ignores_a_condition_a_range_a_ttl_or_members() {
     let node = Node::start("n1", &[]);
     node.answers(&[("PUT", "/keys/k", "old", 200, "")]);
-    let legacy = ["PUT /store/k", "DELETE /store/k", "POST /set", "POST /counter", "POST /lines", "DELETE /members/n2"];
+    let maelstrom =
+        ["PUT /store/k", "DELETE /store/k", "POST /set", "POST /counter", "POST /lines", "DELETE /members/n2"];
     let others = ["PUT /keys/k", "DELETE /keys/k", "POST /counters/c", "DELETE /counters/c", "PUT /sets/s/e"];
 
-    for (method, path) in legacy.iter().chain(&others).map(|request| request.split_once(' ').unwrap()) {
+    for (method, path) in maelstrom.iter().chain(&others).map(|request| request.split_once(' ').unwrap()) {
         for header in ["if-match: \"a\"", "if-none-match: *", "if-unmodified-since: x", "content-range: bytes 6-6/7"] {
             let (status, text) = node.ask_with(method, path, &format!("{header}\r\n"), "1");
             assert!(status == 400 && text.contains("not supported"), "{method} {path} {header}: {text}");
         }
     }
 
-    for (method, path) in legacy.map(|request| request.split_once(' ').unwrap()) {
+    for (method, path) in maelstrom.map(|request| request.split_once(' ').unwrap()) {
         for name in ["ttl", "members"] {
             node.answers(&[(method, &format!("{path}?{name}=1"), "1", 400, name)]);
         }

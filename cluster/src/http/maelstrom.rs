@@ -1,5 +1,5 @@
-//! The legacy endpoints `/set`, `/counter` and `/store`. They take JSON values, and have the errors of the line
-//! protocol.
+//! The Maelstrom interface: `/set`, `/counter` and `/store`. These endpoints take JSON values, and have the errors of
+//! the line protocol.
 
 use std::collections::HashMap;
 use std::num::ParseIntError;
