@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::import::parse_lines;
 use super::problem::Problem;
-use super::request::{reject_unsupported_headers, reject_write_parameters};
+use super::request::{reject_parameters, reject_unsupported_headers};
 use super::{App, REQUEST_TIMEOUT, Reply, Request, RequestBody};
 use crate::memory::pool::{Direction, Reservation};
 use crate::replica::{DraftStep, Entries, Op, OpError, Restored, WriteResult};
@@ -443,7 +443,7 @@ pub(super) async fn import_key(app: &App, request: Request<impl RequestBody>) ->
         return Err(Problem::method_not_allowed());
     }
     reject_unsupported_headers(request.method(), request.headers())?;
-    reject_write_parameters(request.method(), request.uri())?;
+    reject_parameters(request.uri())?;
 
     let mut lines = Lines { body: pin!(request.into_body()), unread: Bytes::new(), has_ended: false };
     let result = match receive(app, &mut lines).await {

@@ -1,7 +1,6 @@
 //! The Maelstrom interface: `/set`, `/counter` and `/store`. These endpoints take JSON values, and have the errors of
 //! the line protocol.
 
-use std::collections::HashMap;
 use std::num::ParseIntError;
 
 use axum::extract::{Path, Query, State};
@@ -14,7 +13,7 @@ use serde_json::{Value as Json, json};
 
 use super::buffers::Output;
 use super::problem::{MALFORMED, Problem, too_long};
-use super::request::{PAGE, PAGE_MAX, flag, number};
+use super::request::{PAGE, PAGE_MAX, Parameters, flag, number, parameters};
 use super::response::{self, json, push_entry};
 use super::{App, Reply};
 use crate::handle::Access;
@@ -34,12 +33,9 @@ struct Page {
 }
 
 impl Page {
-    fn read(query: &HashMap<String, String>) -> Result<Self, Problem> {
-        let text = |name| query.get(name).map(String::as_str);
-        Ok(Self {
-            from: number("from", text("from"), 0, 0..=usize::MAX)?,
-            limit: number("limit", text("limit"), PAGE, 0..=PAGE_MAX)?,
-        })
+    fn read(query: &[(String, String)]) -> Result<Self, Problem> {
+        let [from, limit] = parameters(query, ["from", "limit"])?;
+        Ok(Self { from: number("from", from, 0, 0..=usize::MAX)?, limit: number("limit", limit, PAGE, 0..=PAGE_MAX)? })
     }
 
     /// Renders a page. `next` is the start of the following page, if there is one.
@@ -104,7 +100,7 @@ fn entry(key: Value<'_>, stored: Value<'_>, stamp_us: u64) -> Json {
     json!({"key": value(key), "value": value(stored), "ts": seconds(stamp_us)})
 }
 
-pub(super) async fn set(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
+pub(super) async fn set(State(app): State<App>, Query(query): Parameters) -> Reply {
     app.handle.admit(Access::Read)?;
     let page = Page::read(&query)?;
 
@@ -166,7 +162,7 @@ impl Step {
     }
 }
 
-pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
+pub(super) async fn store(State(app): State<App>, Query(query): Parameters) -> Reply {
     app.handle.admit(Access::Read)?;
     let page = Page::read(&query)?;
 
@@ -215,14 +211,15 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
 }
 
 /// The key in the path: a string, or an integer with `?integer`.
-fn key(text: &str, query: &HashMap<String, String>) -> Result<Stored, Problem> {
-    if query.get("integer").is_none_or(|value| flag("integer", Some(value)) == Ok(false)) {
+fn key(text: &str, query: &[(String, String)]) -> Result<Stored, Problem> {
+    let [integer] = parameters(query, ["integer"])?;
+    if !flag("integer", integer)? {
         return Ok(Stored::Text(text.into()));
     }
     text.parse::<i64>().map(Stored::Int).map_err(|_| Problem::bad("with ?integer the key must be a 64-bit integer"))
 }
 
-type KeyRequest = (State<App>, Path<String>, Query<HashMap<String, String>>);
+type KeyRequest = (State<App>, Path<String>, Parameters);
 
 pub(super) async fn get((State(app), Path(name), Query(query)): KeyRequest) -> Reply {
     read_key(&app, key(&name, &query)?).await

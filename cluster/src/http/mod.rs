@@ -38,6 +38,7 @@ use axum::body::Body;
 use axum::extract::DefaultBodyLimit;
 use axum::http::header::{HOST, ORIGIN, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, Response, StatusCode, Uri};
+use axum::middleware::map_request;
 use axum::response::{AppendHeaders, IntoResponse};
 use axum::routing::{get, post};
 use hyper::service::Service as _;
@@ -53,7 +54,7 @@ use crate::identity::new_secret;
 use crate::memory::DEFAULT_BYTES;
 use history::History;
 use problem::Problem;
-use request::{reject_unsupported_headers, reject_write_parameters};
+use request::{reject_parameters, reject_unsupported_headers};
 
 /// The time limit for a request, including its body. It does not apply to watches.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -155,18 +156,15 @@ impl<B: http_body::Body<Data = axum::body::Bytes, Error: Into<axum::BoxError>> +
 pub fn router(app: App) -> Router {
     let limit = DefaultBodyLimit::max(app.config.body_bytes);
     let import_limit = DefaultBodyLimit::max(app.body_limit("/import"));
+    // A parameter that is ignored can be a mistake that matters, such as a TTL or a number of members.
+    let no_parameters = map_request(async |request: Request<Body>| reject_parameters(request.uri()).map(|()| request));
     Router::new()
         .route("/", get(page::page))
         .route("/page.css", get(page::style))
         .route("/page.js", get(page::script))
-        .route("/set", get(maelstrom::set).post(maelstrom::add_to_set))
+        .route("/set", post(maelstrom::add_to_set))
         .route("/counter", get(maelstrom::counter).post(maelstrom::add_to_counter))
-        .route("/store", get(maelstrom::store))
         .route("/store/", get(maelstrom::get_empty).delete(maelstrom::delete_empty))
-        .route("/store/{key}", get(maelstrom::get).put(maelstrom::put).delete(maelstrom::delete))
-        .route("/keys", get(keys::list))
-        .route("/counters", get(named::counters))
-        .route("/sets", get(named::sets))
         .route("/members", get(cluster::members))
         .route("/members/{name}", post(cluster::join).delete(cluster::remove))
         .route("/leave", post(cluster::leave))
@@ -175,13 +173,21 @@ pub fn router(app: App) -> Router {
         .route("/lines", post(operation::lines))
         .route("/import", post(import::import).layer(import_limit))
         .route("/stats", get(operation::stats))
-        .route("/usage", get(usage::usage))
         .route("/metrics", get(operation::metrics))
         .route("/health", get(operation::health))
         .route("/live", get(operation::live))
-        .route("/ready", get(operation::ready))
         .route("/options", get(operation::options))
         .route("/openapi.json", get(operation::openapi))
+        // The layer applies to the routes above. Those below check their parameters themselves.
+        .route_layer(no_parameters)
+        .route("/set", get(maelstrom::set))
+        .route("/store", get(maelstrom::store))
+        .route("/store/{key}", get(maelstrom::get).put(maelstrom::put).delete(maelstrom::delete))
+        .route("/keys", get(keys::list))
+        .route("/counters", get(named::counters))
+        .route("/sets", get(named::sets))
+        .route("/usage", get(usage::usage))
+        .route("/ready", get(operation::ready))
         .fallback(|| async { Problem::new(StatusCode::NOT_FOUND, "no such endpoint") })
         .method_not_allowed_fallback(|| async { Problem::method_not_allowed() })
         .layer(limit)
@@ -238,8 +244,6 @@ async fn dispatch(app: &App, rest: &TowerToHyperService<Router>, request: Reques
         named::counter(app, request).await.unwrap_or_else(IntoResponse::into_response)
     } else if path.starts_with(named::SET_PREFIX) {
         named::set(app, request).await.unwrap_or_else(IntoResponse::into_response)
-    } else if let Err(problem) = reject_write_parameters(request.method(), request.uri()) {
-        problem.into_response()
     } else {
         let Ok(Ok(response)) = timeout(REQUEST_TIMEOUT, rest.call(request)).await else {
             return Problem::new(StatusCode::REQUEST_TIMEOUT, "the request timed out").into_response();

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
-use axum::http::{HeaderMap, Response, StatusCode, Uri};
+use axum::http::{HeaderMap, Response, StatusCode};
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream::{self, StreamExt as _};
@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use super::access::tokens_changed;
 use super::buffers::Output;
 use super::problem::{INDEFINITE, Problem, UNAVAILABLE};
+use super::request::{Parameters, flag, parameters};
 use super::response::{UNBUFFERED, json};
 use super::{App, Reply, in_force, queue};
 use crate::handle::is_data_request;
@@ -78,8 +79,9 @@ pub(super) async fn live(State(app): State<App>) -> Response<Body> {
 }
 
 /// Readiness: whether clients should be sent here.
-pub(super) async fn ready(State(app): State<App>, uri: Uri) -> Response<Body> {
-    let asks_for_redis = uri.query().is_some_and(|query| query.split(['&', '=']).any(|word| word == "redis"));
+pub(super) async fn ready(State(app): State<App>, Query(query): Parameters) -> Reply {
+    let [redis] = parameters(&query, ["redis"])?;
+    let asks_for_redis = flag("redis", redis)?;
     let readiness = app.handle.readiness().await;
     let stale = app.handle.status().may_be_stale();
     let verdict = match readiness {
@@ -101,7 +103,7 @@ pub(super) async fn ready(State(app): State<App>, uri: Uri) -> Response<Body> {
     let name = app.handle.name();
     let caught_up = app.handle.has_caught_up();
     let body = json!({"name": name, "status": status, "detail": detail, "caught_up": caught_up, "stale": stale});
-    with_probe_status(json(&body), is_ok)
+    Ok(with_probe_status(json(&body), is_ok))
 }
 
 fn probe_response(app: &App, is_ok: bool, status: &str, detail: &str) -> Response<Body> {

@@ -144,19 +144,9 @@ pub(super) fn reject_unsupported_headers(method: &Method, headers: &HeaderMap) -
     Ok(())
 }
 
-/// For endpoints that ignore unknown parameters, as they did in version 0.1.0: rejects those that change the meaning of
-/// a write at other endpoints.
-pub(super) fn reject_write_parameters(method: &Method, uri: &Uri) -> Result<(), Problem> {
-    if method.is_safe() {
-        return Ok(());
-    }
-    for (name, _) in raw_query(uri) {
-        if ["ttl", "members", "integer_value"].iter().any(|known| known.eq_ignore_ascii_case(&name)) {
-            let detail = format!("this endpoint does not support `{name}`; /keys/KEY does. Nothing was written");
-            return Err(Problem::bad(detail));
-        }
-    }
-    Ok(())
+/// For an endpoint without parameters.
+pub(super) fn reject_parameters(uri: &Uri) -> Result<(), Problem> {
+    parameters(&query(uri), []).map(|[]| ())
 }
 
 pub(super) async fn body_bytes(app: &App, request: Request<impl RequestBody>) -> Result<Vec<u8>, Problem> {

@@ -49,7 +49,6 @@ async fn the_document_has_exactly_the_routes_methods_and_parameters_of_the_api()
     routes.extend(literals("import_key.rs", "PATH: &str ="));
     assert_eq!(routes, paths.keys().cloned().collect());
 
-    let mut unchecked = BTreeSet::new();
     for (path, item) in paths {
         // A probe can change the node, as `/leave` does.
         let node = joined(Network::new().builder("a")).await;
@@ -70,20 +69,9 @@ async fn the_document_has_exactly_the_routes_methods_and_parameters_of_the_api()
 
             // The error for an unknown parameter lists the allowed ones.
             let (_, detail) = probe(&node, method, &format!("{path}?unknown")).await;
-            if let Some((_, allowed)) = detail.split_once("Allowed: ") {
-                let allowed = allowed.split(", ").filter(|name| *name != "none").map(String::from).collect();
-                assert_eq!(documented, allowed, "{method} {path}");
-            } else {
-                unchecked.extend(documented);
-            }
+            let (_, allowed) = detail.split_once("Allowed: ").unwrap_or_else(|| panic!("{method} {path}: {detail}"));
+            let allowed = allowed.split(", ").filter(|name| *name != "none").map(String::from).collect();
+            assert_eq!(documented, allowed, "{method} {path}");
         }
     }
-
-    // The endpoints of version 0.1.0 ignore unknown parameters, so theirs are taken from the source.
-    let read = [
-        literals("maelstrom.rs", " text("),
-        literals("maelstrom.rs", "query.get("),
-        literals("operation.rs", "word =="),
-    ];
-    assert_eq!(unchecked, read.into_iter().flatten().collect());
 }

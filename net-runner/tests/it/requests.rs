@@ -34,12 +34,26 @@ fn no_write_ignores_a_condition_a_range_a_ttl_or_members() {
         }
     }
 
-    // None of those requests has written anything. Reads and harmless parameters are not rejected.
+    // None of those requests has written anything. Reads may have a condition.
     assert_eq!(node.ask_with("GET", "/keys/k", "if-none-match: \"a\"\r\n", ""), (200, "old".into()));
     node.answers(&[
         ("GET", "/counter", "", 200, r#"{"value":0}"#),
-        ("PUT", "/store/5?integer=false&cache=1", "7", 200, "ts"),
+        ("PUT", "/store/5?integer=false", "7", 200, "ts"),
         ("GET", "/keys/5", "", 200, "7"),
+    ]);
+}
+
+#[test]
+fn a_misspelled_parameter_is_rejected() {
+    let node = Node::start("n1", &[]);
+
+    node.answers(&[
+        ("PUT", "/store/5?integr", "7", 400, "unknown parameter `integr`. Allowed: integer"),
+        ("PUT", "/store/5?integer=maybe", "7", 400, "integer must be true or false"),
+        ("GET", "/store?prefix=a", "", 400, "Allowed: from, limit"),
+        ("GET", "/ready?rediss", "", 400, "Allowed: redis"),
+        ("POST", "/leave?dry_run", "", 400, "Allowed: none"),
+        ("GET", "/store", "", 200, r#""count":0"#),
     ]);
 }
 
