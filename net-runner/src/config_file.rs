@@ -14,7 +14,7 @@ use toml::{Table, Value};
 pub(crate) struct ConfigFile {
     /// The values of each option, by its long name.
     values: BTreeMap<String, Vec<String>>,
-    /// Mistakes that version 0.1.1 accepted, so they must not prevent a start.
+    /// Values that the node ignores.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -48,7 +48,7 @@ impl ConfigFile {
 
             let replaced = file.values.insert(long.clone(), values);
             if replaced.is_some() {
-                file.warnings.push(format!("{shown} sets {long} twice, in different spellings: using {key}"));
+                return Err(format!("{shown} sets {long} twice, in different spellings; remove one of them"));
             }
         }
         Ok(file)

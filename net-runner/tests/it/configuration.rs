@@ -33,6 +33,7 @@ fn a_wrong_option_exits_with_2() {
         ("tls-cert-file = 'both.pem'", "requires --tls-key-file"),
         ("tls-key-file = 'both.pem'", "requires --tls-cert-file"),
         ("label = 'zone'", "--label"),
+        ("data-dir = 'a'\ndata_dir = 'b'", "sets data-dir twice"),
         ("tokens-file = 'missing'", "No such file"),
         ("max-text-bytes = 99999999", "max-text-bytes"),
         ("data-dir = '~/data'", "HOME is not set"),
@@ -65,10 +66,10 @@ fn a_tilde_is_the_home_directory_unless_the_literal_path_exists() {
 }
 
 #[test]
-fn two_spellings_of_an_option_are_reported_and_cr_ends_a_line() {
-    let folder = Folder::new("spellings");
-    let (code, log) = start(&folder, "# mine\rdata-dir = 'a'\rdata_dir = 'b'\r", &[]);
-    assert!(code.is_none() && log.contains("sets data-dir twice") && exists(&folder.at("b/n1")), "{log}");
+fn cr_ends_a_line() {
+    let folder = Folder::new("line-ends");
+    let (code, log) = start(&folder, "# mine\rdata_dir = 'b'\r", &[]);
+    assert!(code.is_none() && exists(&folder.at("b/n1")), "{log}");
 }
 
 #[test]
@@ -107,4 +108,19 @@ fn a_comment_is_not_part_of_the_secret() {
     let two = Node::start_with_secret("n2", &format!("# since May\n{secret}\n"), &[&one.join("n1")]);
 
     until("the node joins", || two.json("/health")["status"] == "ok");
+}
+
+#[test]
+fn a_failed_handshake_does_not_change_the_key_of_a_node_with_a_comment_in_its_secret() {
+    let secret = new_secret();
+    let one = Node::start_with_secret("n1", &format!("# production\n{secret}\n"), &[]);
+
+    let stranger = Node::start_with_secret("n9", &new_secret(), &[&one.join("n1")]);
+    until("a handshake fails", || one.metric("rumormill_links_refused_total{kind=\"handshake\"}") > 0);
+    stranger.crash();
+
+    let two = Node::start_with_secret("n2", &secret, &[&one.join("n1")]);
+    until("the node joins", || two.is_ready());
+    assert_eq!(two.metric("rumormill_links_refused_total{kind=\"handshake\"}"), 0);
+    assert!(!two.log.lock().unwrap().try_iter().any(|line| line.contains("different secrets")));
 }
