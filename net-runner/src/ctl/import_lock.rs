@@ -95,7 +95,7 @@ impl<'a> Lock<'a> {
     }
 
     async fn other_claims(&self) -> Result<Vec<String>, String> {
-        let entries = many::items(self.node, &(many::prefix_path(PREFIX, None) + "&keys_only"), "entries").await?;
+        let entries = many::items(self.node, &(many::prefix_path(PREFIX, 0) + "&keys_only"), "entries").await?;
         Ok(entries.iter().map(|entry| plain(&entry["key"])).filter(|key| *key != self.key).collect())
     }
 

@@ -109,12 +109,12 @@ fn seconds(ms: &Value) -> String {
 fn members(answer: &Value) -> String {
     let mut table = table(&["member", "reachable", "holds the same", "heard", "unanswered", "version", "secret"]);
     let yes = |is_so: &Value| if *is_so == true { "yes" } else { "no" }.to_owned();
-    // Version 0.1.0 omits some fields.
+    // The version and the secret of an unreachable member are unknown.
     let known = |value: &Value| if value.is_null() { "?".into() } else { plain(value) };
     for (name, member) in answer["members"].as_object().into_iter().flatten() {
         table.add_row([
             name.clone(),
-            if member["reachable"].is_null() { "?".into() } else { yes(&member["reachable"]) },
+            yes(&member["reachable"]),
             yes(&member["agrees"]),
             seconds(&member["heard_ms"]),
             plain(&member["unanswered"]),

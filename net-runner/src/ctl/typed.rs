@@ -1,4 +1,4 @@
-//! Commands on single keys that go beyond text: binary values, hashes and sets, other databases, and TTLs.
+//! Reads whole keys of any type, and reads and changes their TTLs.
 
 use std::io::{self, IsTerminal as _, Write as _};
 

@@ -9,7 +9,6 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::call::{Message, Node};
-use super::catch_up::{self, State};
 
 /// The pause before reconnecting.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -105,11 +104,6 @@ pub(super) async fn keys(node: &Node<'_>, path: &str) -> Result<(), String> {
         match node.follow(path, &known, take).await? {
             Some(why) if !was_reached => return Err(why),
             _ => sleep(RECONNECT_INTERVAL).await,
-        }
-
-        // Version 0.1.1 serves a watch before it has caught up, and the keys it is missing would look deleted.
-        while !matches!(catch_up::state(node).await, Ok(State::CaughtUp(_))) {
-            sleep(RECONNECT_INTERVAL).await;
         }
     }
 }

@@ -59,6 +59,16 @@ fn a_token_grants_its_role_until_the_file_changes() {
     assert_eq!(ctl(read), "");
     assert!(ctl("").contains("RUMORMILL_TOKEN") && ctl(metrics).contains("this needs a token for read"));
 
+    // A refusal names the missing role, whatever the command.
+    fs::write(folder.at("binary"), b"\x80\x04").unwrap();
+    fs::write(folder.at("backup"), "{\"name\":\"h\",\"type\":\"set\",\"entries\":[{\"value\":\"a\"}]}\n").unwrap();
+    for args in [&["put", "k", "--file", &folder.at("binary")][..], &["import", "--no-verify"]] {
+        let mut command = node.ctl_command(args);
+        command.env("RUMORMILL_TOKEN", read).stdin(fs::File::open(folder.at("backup")).unwrap());
+        let error = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        assert!(error.contains("this needs a token for write") && !error.contains("version"), "{args:?}: {error}");
+    }
+
     // A valid change takes effect without a signal.
     fs::write(&file, tokens("read-read-read-2")).unwrap();
     until("the old token is refused", || ask(read, "GET", "/set", "") == 401);

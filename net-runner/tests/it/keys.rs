@@ -272,3 +272,25 @@ fn a_list_stays_sorted_across_pages_under_writes() {
     assert_eq!(node.json("/keys?prefix=k/&limit=1")["count"], 3);
     assert_eq!(node.json("/keys?prefix=k&from=_____w").get("next"), None);
 }
+
+#[test]
+fn ctl_lists_keys_of_every_type_in_every_format() {
+    let node = Node::start("n1", &[]);
+    node.answers(&[
+        ("PUT", "/keys/text", "a", 200, ""),
+        ("PUT", "/keys/cart?field=f", "v", 200, ""),
+        ("PUT", "/keys/tags?element=a", "", 200, ""),
+        ("PUT", "/keys/scores?score_of=a", "1", 200, ""),
+        ("PUT", "/keys/session", "\u{fdd0}\u{4}", 200, ""),
+    ]);
+    let names = ["cart", "scores", "session", "tags", "text"];
+
+    for args in [&["keys"][..], &["keys", "--limit", "100"]] {
+        let rows = ctl(&node, args);
+        assert_eq!(rows.lines().map(|row| row.split('\t').next().unwrap()).collect::<Vec<_>>(), names, "{args:?}");
+    }
+
+    let page: serde_json::Value = serde_json::from_str(&ctl(&node, &["keys", "--json"])).unwrap();
+    let listed: Vec<_> = page["entries"].as_array().unwrap().iter().map(|entry| &entry["key"]).collect();
+    assert_eq!(listed, names);
+}
