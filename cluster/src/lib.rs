@@ -236,7 +236,7 @@ const _: () = {
     is_shared::<(Watch<Local>, Iter<Local>)>();
 };
 
-/// Released versions have these auto traits, which a field with a lock of Tokio would remove.
+/// Programs rely on these auto traits, which a field with a lock of Tokio would remove.
 const _: () = {
     const fn is_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
     is_unwind_safe::<(Map<String>, Set<String>, Counter)>();

@@ -14,7 +14,7 @@ pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
         return Ok(path.to_owned());
     }
 
-    // Version 0.1.1 took `~` for a directory name.
+    // Version 0.1.1 took `~` for a directory name. A node whose data is there would otherwise start empty.
     if path.exists() {
         warn_of_literal_tilde(path);
         return Ok(path.to_owned());

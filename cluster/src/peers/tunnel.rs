@@ -1,7 +1,6 @@
 //! Tunnels: second connections to members, which carry byte streams instead of gossip.
 //!
-//! A tunnel has no failure detector of its own. It ends with the gossip connection to the same process. Released
-//! versions would take it for a gossip connection, so only nodes that claim to be the primary may be dialed.
+//! A tunnel has no failure detector of its own. It ends with the gossip connection to the same process.
 
 use std::sync::Arc;
 

@@ -182,7 +182,6 @@ pub struct Standing {
     /// The member may be missing entries that it cannot fetch quickly.
     #[serde(rename = "incomplete")]
     pub is_incomplete: bool,
-    /// Version 0.1.6 and earlier omit and ignore this.
     #[serde(rename = "disk_full", skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_full: bool,
     /// While the member reaches no primary: the term and the id of the latest round that its process has confirmed.
@@ -230,10 +229,9 @@ pub struct Ballot {
     pub endpoint: Option<Endpoint>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standing: Option<Standing>,
-    /// As the primary, the node would confirm nothing: its mode is `any`, or a member may run version 0.1.3.
+    /// As the primary, the node would confirm nothing: its mode is `any`, or the voters are not founded yet.
     #[serde(rename = "unconfirmed", skip_serializing_if = "std::ops::Not::not")]
     pub is_unconfirmed: bool,
-    /// Version 0.1.8 and earlier omit and ignore this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) leave: Option<Leave>,
 }

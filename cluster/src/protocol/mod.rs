@@ -3,7 +3,7 @@
 //! A control message is `#` followed by JSON. Gossip starts with `{`, or with a byte below 32 in the compact form, so
 //! the first byte tells them apart, also from peer messages, which start with `!`. A connection starts with the
 //! dialer's [`Hello`], followed by the other node's. A node sends nothing before its peer has proved its name, except
-//! that a [probe](Hello::is_probe) states the sender's name and string limit.
+//! that a [probe](Hello::is_probe) states the sender's name.
 //!
 //! The serialized names are part of the wire format, and [`AddressEntry`] also of the data directory.
 
@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::protocol::ballot::Ballot;
 
@@ -50,7 +50,7 @@ pub struct AddressEntry {
     pub addresses: Vec<SocketAddr>,
 }
 
-/// What a node reports about itself. A new field needs `#[serde(default)]`, because older versions omit it.
+/// What a node reports about itself. A new field needs `#[serde(default)]`, because the previous release omits it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeMetadata {
     pub ready: bool,
@@ -64,7 +64,7 @@ pub struct NodeMetadata {
     /// The highest feature level that the node allows.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allowed_level: u8,
-    /// Increases with each change, because control messages can be reordered. Released versions omit it.
+    /// Increases with each change, because control messages can be reordered.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: u64,
     /// The identity of the node's cluster.
@@ -89,21 +89,30 @@ pub struct NodeMetadata {
     /// meanwhile, because they would carry the same entries. At most `SUPPLIED_MAX`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub supplies: BTreeSet<Arc<str>>,
-    /// The node's part in the election of the Redis primary. Released versions omit it, and do not vote.
+    /// The node's part in the election of the Redis primary.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ballot: Option<Arc<Ballot>>,
-    /// The node answers the requests of a term (`quorum`). Version 0.1.3 and earlier do not.
-    #[serde(default, rename = "terms", skip_serializing_if = "is_default")]
-    pub confirms_writes: bool,
-    /// The node understands peer messages (`messages.rs`). Version 0.1.2 and earlier would count them as foreign.
-    #[serde(default, rename = "messages", skip_serializing_if = "is_default")]
-    pub accepts_messages: bool,
-    /// The node joins the parts of a long peer message. Version 0.1.5 and earlier need it in one piece.
-    #[serde(default, rename = "parts", skip_serializing_if = "is_default")]
-    pub accepts_parts: bool,
-    /// The node sends and understands [`ControlMessage::Suspect`]. Version 0.1.4 and earlier probe all peers instead.
-    #[serde(default, rename = "suspects", skip_serializing_if = "is_default")]
-    pub reports_silence: bool,
+
+    // Every supported peer has these four capabilities, but version 0.1.12 still checks them. Without `terms`, it
+    // dissolves the voters, and acknowledges Redis writes unconfirmed.
+    #[serde(skip_deserializing)]
+    pub terms: AlwaysTrue,
+    #[serde(skip_deserializing)]
+    pub messages: AlwaysTrue,
+    #[serde(skip_deserializing)]
+    pub parts: AlwaysTrue,
+    #[serde(skip_deserializing)]
+    pub suspects: AlwaysTrue,
+}
+
+/// A flag that is sent as `true`, and never read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AlwaysTrue;
+
+impl Serialize for AlwaysTrue {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bool(true)
+    }
 }
 
 /// What a node that has restarted with its data knows about those of its seeds that are not in its list of members.
@@ -178,7 +187,8 @@ pub fn cluster_name(text: &str) -> Result<Arc<str>, String> {
     }
 }
 
-/// The first message in each direction. Version 0.1.0 omits the fields that have a default.
+/// The first message in each direction. A probe omits the fields that have a default, and the `Hello` of any release
+/// has to decode, so that its refusal can name the peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub entry: AddressEntry,
@@ -198,7 +208,6 @@ pub struct Hello {
     pub version: Option<Arc<str>>,
     #[serde(default, rename = "about")]
     pub metadata: Option<Arc<NodeMetadata>>,
-    /// Versions 0.1.0 and 0.1.1 omit it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cluster: Option<ClusterClaim>,
     /// The sender only asks for the receiver's `Hello`, and then closes the connection.
@@ -242,10 +251,10 @@ pub enum ControlMessage {
     ProposeEviction { names: Vec<Arc<str>>, seconds: u64 },
     #[serde(rename = "away_too")]
     AgreeToEviction { names: Vec<Arc<str>> },
-    /// The sender's metadata has changed. Only sent to peers whose `Hello` had metadata.
+    /// The sender's metadata has changed.
     #[serde(rename = "about")]
     Metadata(Arc<NodeMetadata>),
-    /// The sender's wall clock has jumped. Only sent to peers whose `Hello` had a [`ClusterClaim`].
+    /// The sender's wall clock has jumped.
     #[serde(rename = "clock")]
     Clock { us: u64 },
     /// These nodes do not answer the sender, so the receiver should probe them.
@@ -299,12 +308,9 @@ mod tests {
             is_candidate: true,
             outside_seeds: OutsideSeeds::Unavailable,
             supplies: (0..SUPPLIED_MAX).map(|at| format!("{at:064}").into()).collect(),
-            accepts_messages: true,
-            accepts_parts: true,
-            reports_silence: true,
             ready: false,
-            confirms_writes: true,
             ballot: Some(Ballot { is_eligible: true, ..Ballot::default() }.placeholder().into()),
+            ..NodeMetadata::default()
         };
 
         let addresses = vec![address; ADDRESSES_MAX];
@@ -327,11 +333,14 @@ mod tests {
     }
 
     #[test]
-    fn the_wire_format_is_that_of_version_0_1_1() {
+    fn the_wire_format_is_that_of_the_last_release() {
         let entry = r#"{"name":"n1","born":1,"revision":2,"addresses":["10.0.0.1:7117"]}"#;
-        let about = r#"{"ready":true,"labels":{"zone":"a"},"text_bytes":300,"others_take":256}"#;
+        let capabilities = r#""terms":true,"messages":true,"parts":true,"suspects":true"#;
+        let about = format!(
+            r#"{{"ready":true,"labels":{{"zone":"a"}},"text_bytes":300,"others_take":256,"allowed_level":2,{capabilities}}}"#
+        );
         assert_round_trip::<Hello>(&format!(
-            r#"#{{"entry":{entry},"knows_others":true,"knows_you":false,"seen":null,"clock_us":3,"members":4,"version":"0.1.1","about":{about}}}"#
+            r#"#{{"entry":{entry},"knows_others":true,"knows_you":false,"seen":null,"clock_us":3,"members":4,"version":"0.1.12","about":{about}}}"#
         ));
         for wire in [
             &format!(r#"#{{"book":{{"hash":1,"entries":[{entry}]}}}}"#),

@@ -38,7 +38,7 @@ pub(super) struct Round {
     /// With `seq`, the leader's own latest change.
     pub(super) epoch: u64,
     pub(super) seq: u64,
-    /// The changes after this one [travel together](rumormill_core::Unconfirmed). Version 0.1.5 omits and ignores it.
+    /// The changes after this one [travel together](rumormill_core::Unconfirmed).
     pub(super) confirmed: Option<u64>,
     /// Each [`Answer::challenge`] that the leader had received.
     pub(super) challenges: Vec<u64>,

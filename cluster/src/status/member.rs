@@ -59,8 +59,7 @@ impl Member {
         self.unchanged_for
     }
 
-    /// Whether the member is reachable and reports that it is [ready](crate::Node::is_ready). Members that run version
-    /// 0.1.0 do not report this and are never ready.
+    /// Whether the member is reachable and reports that it is [ready](crate::Node::is_ready).
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.is_ready

@@ -37,8 +37,7 @@ use crate::task;
 
 /// The ALPN protocol name. Nodes with another name fail the handshake.
 const PROTOCOL: &[u8] = b"rumormill/1";
-/// Detects a dead peer even if this process is too busy to probe it. The peer manager's probes are the keep-alives. A
-/// connection has the lower timeout of its two ends, which is 12 s with version 0.1.4 and earlier.
+/// Detects a dead peer even if this process is too busy to probe it. The peer manager's probes are the keep-alives.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Tunnels are not probed, so their dialer sends keep-alives.
 const TUNNEL_KEEP_ALIVE: Duration = Duration::from_secs(4);

@@ -1,4 +1,4 @@
-"""Compares sizes on both sides of the limits of earlier versions, expiry within pipelines, and SCAN in scripts."""
+"""Compares long names and values, expiry within pipelines, and SCAN in scripts."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -39,7 +39,7 @@ def scans() -> Iterator[Command]:
 
 
 def sizes(excess: int) -> Iterator[Command]:
-    """`excess` is 0 for the largest size that version 0.1.3 accepts, and 1 for one that it refuses."""
+    """Sizes at round numbers that could be a limit, plus `excess` bytes."""
     name = b"n" * (16 * KIB + excess)
     for line in "GET _|SET _ 1|INCR _|HSET h _ 1|HGET h _|SADD s _|SPOP s|ZADD z 1 _|ZRANK z _|ZREM z _".split("|"):
         yield command(*(name if word == "_" else word for word in line.split()))
