@@ -69,7 +69,7 @@ pub use frame::Frame;
 pub use joined::Joined;
 pub use machine::Machine;
 pub use network::{Arrival, Counts, Delay, Delivery, Links, Network, Traffic};
-pub use nodes::{Fate, Nodes, Stood};
+pub use nodes::{Fate, Nodes, Suspension};
 pub use rewrite::rewrite;
 pub use seat::Seat;
 pub use speaker::Speaker;

@@ -27,8 +27,7 @@ pub enum Fate {
 
 /// The duration of a suspension, and the input queued during it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(alias = "Suspension")]
-pub struct Stood {
+pub struct Suspension {
     /// The duration.
     pub for_us: Micros,
     /// The queued lines, in order. The caller decides whether to deliver them.
@@ -145,10 +144,10 @@ impl<N: Machine> Nodes<N> {
     }
 
     /// Resumes a node. Deliver any of the returned lines, then call [`Nodes::handle_timeout`].
-    pub fn resume(&mut self, now: Micros, at: usize) -> Stood {
-        let Some(process) = &mut self.processes[at] else { return Stood::default() };
-        let Some(since) = process.paused_us.take() else { return Stood::default() };
-        Stood { for_us: now - since, lines: std::mem::take(&mut process.inbox) }
+    pub fn resume(&mut self, now: Micros, at: usize) -> Suspension {
+        let Some(process) = &mut self.processes[at] else { return Suspension::default() };
+        let Some(since) = process.paused_us.take() else { return Suspension::default() };
+        Suspension { for_us: now - since, lines: std::mem::take(&mut process.inbox) }
     }
 
     /// Returns a node's wall clock, if it has one, for injecting clock faults.
