@@ -15,7 +15,7 @@ use crate::diagnostic::{Diagnosis, Diagnostic, Maelstrom};
 use crate::history::{History, Op};
 use crate::judgement::{Finding, Judgement, Validity};
 use crate::settings::{Micros, Settings, Workload};
-use crate::trace::{Complaint, Misdeed, Trace};
+use crate::trace::{Complaint, Trace, Violation};
 
 /// The checkers that depend on timing. Their findings prove nothing if the machine stalled.
 const TIMING_CHECKERS: [&str; 4] = ["availability", "throughput", "storm", "silence"];
@@ -131,7 +131,7 @@ fn run_checkers(view: &View<'_>, judgement: &mut Judgement) -> Vec<Diagnostic> {
 fn has_explaining_violation(view: &View<'_>) -> bool {
     let is_unfinished = view.history.ops.iter().all(|op| op.answer().is_none()) || view.trace.is_cut_short;
     let explains =
-        |complaint: &Complaint| complaint.what.is_failure() || (is_unfinished && complaint.what != Misdeed::TooEarly);
+        |complaint: &Complaint| complaint.what.is_failure() || (is_unfinished && complaint.what != Violation::TooEarly);
     view.trace.complaints.iter().any(explains)
 }
 

@@ -20,8 +20,7 @@ pub const NEVER: Micros = Micros::MAX;
 /// A protocol violation by a node. Maelstrom does not report all of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-#[doc(alias = "Violation")]
-pub enum Misdeed {
+pub enum Violation {
     /// A line on stdout is not a message: invalid JSON, blank, or without an envelope. Maelstrom stops reading the node
     /// permanently.
     MalformedLine,
@@ -57,16 +56,16 @@ pub enum Misdeed {
     Unsafe,
 }
 
-impl Misdeed {
+impl Violation {
     /// Whether a single such violation fails a run in Maelstrom. Others at most leave an outcome unknown there.
     pub(crate) fn fails_maelstrom(self) -> bool {
-        use Misdeed::{EnvelopeKey, Exit, LateReply, MalformedLine, NoInit, NoTopology, UnknownDestination};
+        use Violation::{EnvelopeKey, Exit, LateReply, MalformedLine, NoInit, NoTopology, UnknownDestination};
         matches!(self, MalformedLine | EnvelopeKey | UnknownDestination | NoTopology | LateReply | Exit | NoInit)
     }
 
     /// Whether a client cannot accept such a line as a reply.
     pub(crate) fn is_malformed(self) -> bool {
-        use Misdeed::{BadReply, EnvelopeKey, ExtraKey, MalformedLine, UnknownDestination, UnknownRequest};
+        use Violation::{BadReply, EnvelopeKey, ExtraKey, MalformedLine, UnknownDestination, UnknownRequest};
         matches!(self, MalformedLine | EnvelopeKey | UnknownDestination | ExtraKey | BadReply | UnknownRequest)
     }
 
@@ -85,7 +84,7 @@ pub struct Complaint {
     /// The node.
     pub node: usize,
     /// The kind of violation.
-    pub what: Misdeed,
+    pub what: Violation,
     /// Human-readable details: the truncated line and the reason.
     pub detail: String,
 }

@@ -45,7 +45,7 @@ use crate::net;
 use crate::recording::Request;
 use crate::settings::{ClockChange, DiskState, Micros, SECOND, Scheduled, Settings};
 use crate::trace::log::Party;
-use crate::trace::{Complaint, Misdeed, Trace};
+use crate::trace::{Complaint, Trace, Violation};
 
 use clients::{Clients, Invocation, Purpose, Sent};
 use cluster::Cluster;
@@ -160,7 +160,7 @@ pub struct Bench {
     actions: VecDeque<Action>,
     trace: Trace,
     /// The number of complaints per node and kind.
-    complaints: HashMap<(usize, Misdeed), usize>,
+    complaints: HashMap<(usize, Violation), usize>,
     next_init: usize,
     /// Whether the preload requests have been sent to the first node.
     is_preloaded: bool,
@@ -380,7 +380,7 @@ impl Bench {
         } else if self.cluster.is_disk_failing(node) {
             self.exited_on_disk_failure(node);
         } else {
-            self.complain(node, Misdeed::Exit, how.to_owned());
+            self.complain(node, Violation::Exit, how.to_owned());
             self.note_process_gone(node, "the process exited");
             self.abort.get_or_insert_with(|| format!("{} ended: {how}", self.settings.id(node)));
         }
@@ -395,14 +395,14 @@ impl Bench {
 
     /// Records the driver's diagnosis of why a node does not answer.
     pub fn note_silence(&mut self, node: usize, why: &str) {
-        let not_up = |complaint: &&mut Complaint| complaint.node == node && complaint.what == Misdeed::NoInit;
+        let not_up = |complaint: &&mut Complaint| complaint.node == node && complaint.what == Violation::NoInit;
         if let Some(complaint) = self.trace.complaints.iter_mut().find(not_up) {
             why.clone_into(&mut complaint.detail);
             return;
         }
 
         let Some(at_us) = self.cluster.silent_since(node) else { return };
-        self.complain(node, Misdeed::Silent, why.to_owned());
+        self.complain(node, Violation::Silent, why.to_owned());
         if let Some(complaint) = self.trace.complaints.last_mut() {
             complaint.at_us = at_us;
         }
@@ -469,13 +469,13 @@ impl Bench {
                     self.send_request(node, line);
                 }
                 Purpose::Topology => {
-                    self.complain(node, Misdeed::NoTopology, "no reply within 10 s".to_owned());
+                    self.complain(node, Violation::NoTopology, "no reply within 10 s".to_owned());
                     self.cluster.set_up(node);
                 }
                 // A node that the lab suspended cannot answer in time.
                 Purpose::Lab(_) if was_suspended => {}
                 Purpose::Lab(kind) => {
-                    self.complain(node, Misdeed::Silent, format!("no {kind}_ok within 10 s"));
+                    self.complain(node, Violation::Silent, format!("no {kind}_ok within 10 s"));
                 }
                 Purpose::Probe(index) => self.handle_probe_timeout(index),
                 Purpose::Convergence => {}
@@ -522,7 +522,7 @@ impl Bench {
         }
     }
 
-    fn complain(&mut self, node: usize, what: Misdeed, detail: String) {
+    fn complain(&mut self, node: usize, what: Violation, detail: String) {
         if self.is_measured() {
             return;
         }

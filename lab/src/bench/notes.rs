@@ -2,7 +2,7 @@
 //! delay.
 
 use crate::settings::Micros;
-use crate::trace::Misdeed;
+use crate::trace::Violation;
 use crate::trace::patterns::ServiceLoad;
 
 use super::{Bench, Stage};
@@ -32,7 +32,7 @@ impl Bench {
 
     /// Records that a node's internal state violated an invariant.
     pub fn note_unsafe(&mut self, node: usize, detail: String) {
-        self.complain(node, Misdeed::Unsafe, detail);
+        self.complain(node, Violation::Unsafe, detail);
     }
 
     /// Records that the driver ran `late_us` late, because the machine was busy or suspended.

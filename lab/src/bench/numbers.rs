@@ -37,7 +37,7 @@ pub(super) struct Numbers {
 
 /// A number that violates the rules.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Violation {
+pub(super) struct Reuse {
     /// The node that created the number, whichever node has forwarded it.
     pub(super) author: usize,
     pub(super) description: String,
@@ -55,19 +55,19 @@ impl Numbers {
     }
 
     /// Checks a message sent by process `process` of a node, and returns its violations.
-    pub(super) fn check_message(&mut self, node: usize, process: usize, seen: &Observed) -> Vec<Violation> {
+    pub(super) fn check_message(&mut self, node: usize, process: usize, seen: &Observed) -> Vec<Reuse> {
         let mut violations = Vec::new();
         if let Some(incarnation) = seen.incarnation {
             let first = *self.incarnations.entry((node, incarnation)).or_insert(process);
             if first != process {
                 let description = format!("incarnation {incarnation} was already used by an earlier process");
-                violations.push(Violation { author: node, description });
+                violations.push(Reuse { author: node, description });
             }
         }
 
         for change in &seen.changes {
             if let Some(description) = self.check_change(change) {
-                violations.push(Violation { author: change.node, description });
+                violations.push(Reuse { author: change.node, description });
             }
         }
         violations
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(numbers.check_message(1, 0, &change(1, 42, None)), []);
         assert_eq!(numbers.check_message(2, 0, &change(1, 42, None)), []);
         let description = "change 1 of n1@7 previously had different content".to_owned();
-        assert_eq!(numbers.check_message(2, 0, &change(1, 43, None)), [Violation { author: 1, description }]);
+        assert_eq!(numbers.check_message(2, 0, &change(1, 43, None)), [Reuse { author: 1, description }]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::clients::Purpose;
 use super::{Bench, Stage};
 use crate::settings::Micros;
-use crate::trace::Misdeed;
+use crate::trace::Violation;
 
 /// A scheduled request.
 #[derive(Clone, Debug)]
@@ -91,7 +91,7 @@ impl Bench {
 
     pub(super) fn handle_probe_timeout(&mut self, index: usize) {
         let Some(&Probe { node, kind, .. }) = self.probes.as_ref().map(|probes| &probes.all[index]) else { return };
-        self.complain(node, Misdeed::Silent, format!("`{kind}` got no answer within 10 s"));
+        self.complain(node, Violation::Silent, format!("`{kind}` got no answer within 10 s"));
     }
 
     pub(super) fn handle_probe_reply(&self, index: usize, sent_us: Micros, body: &str) {

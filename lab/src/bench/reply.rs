@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use crate::history::{Answer, Call, Outcome};
 use crate::settings::Settings;
-use crate::trace::{Complaint, Misdeed};
+use crate::trace::{Complaint, Violation};
 use crate::workload::{Fields, Wrong};
 
 /// A message with its body left unparsed.
@@ -26,9 +26,9 @@ pub(super) struct Envelope<'a> {
 }
 
 /// Parses the envelope of a line, or explains why the line is not a message.
-pub(super) fn envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
+pub(super) fn envelope(line: &[u8]) -> Result<Envelope<'_>, (Violation, String)> {
     if line.iter().all(u8::is_ascii_whitespace) {
-        return Err((Misdeed::MalformedLine, "a blank line".to_owned()));
+        return Err((Violation::MalformedLine, "a blank line".to_owned()));
     }
 
     // In a debug build, only the parser for `str` is optimized. The other one reports invalid UTF-8.
@@ -36,7 +36,7 @@ pub(super) fn envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
     let envelope: Envelope<'_> = parsed.or_else(|_| irregular_envelope(line))?;
     match envelope.body.get() {
         body if body.starts_with('{') || body == "null" => Ok(envelope),
-        _ => Err((Misdeed::MalformedLine, "the body is not an object".to_owned())),
+        _ => Err((Violation::MalformedLine, "the body is not an object".to_owned())),
     }
 }
 
@@ -46,14 +46,14 @@ pub(crate) fn is_message(line: &[u8]) -> bool {
 }
 
 /// Parses an envelope with a repeated key, or finds what is wrong with it.
-fn irregular_envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
-    let malformed = |why: String| (Misdeed::MalformedLine, why);
+fn irregular_envelope(line: &[u8]) -> Result<Envelope<'_>, (Violation, String)> {
+    let malformed = |why: String| (Violation::MalformedLine, why);
     let fields: Fields<'_> = serde_json::from_slice(line).map_err(|error| match line.trim_ascii_start().first() {
         Some(b'{') => malformed(format!("not JSON: {error}")),
         _ => malformed("not JSON (logs belong on stderr)".to_owned()),
     })?;
     if let Some((key, _)) = fields.0.iter().find(|(key, _)| !["id", "src", "dest", "body"].contains(&key.as_ref())) {
-        return Err((Misdeed::EnvelopeKey, format!("the envelope has the key \"{key}\"")));
+        return Err((Violation::EnvelopeKey, format!("the envelope has the key \"{key}\"")));
     }
 
     let wrong = |key: &str, wanted: &str| malformed(format!("not an envelope: \"{key}\" must be {wanted}"));
@@ -68,10 +68,10 @@ fn irregular_envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
     })
 }
 
-type Read<T> = Result<T, (Misdeed, String)>;
+type Read<T> = Result<T, (Violation, String)>;
 
 fn bad<T>(detail: impl Into<String>) -> Read<T> {
-    Err((Misdeed::BadReply, detail.into()))
+    Err((Violation::BadReply, detail.into()))
 }
 
 /// Parses an `error` body into a definite failure or an unknown outcome.
@@ -126,7 +126,7 @@ pub(super) fn check_keys(request: &str, keys: &[&str], fields: &Fields<'_>) -> R
         if !is_known {
             let expected = keys.iter().find(|key| fields.get(key).is_none());
             let expected = expected.map(|expected| format!(" and lacks \"{expected}\"")).unwrap_or_default();
-            return Err((Misdeed::ExtraKey, format!("{kind} has the key \"{key}\"{expected}")));
+            return Err((Violation::ExtraKey, format!("{kind} has the key \"{key}\"{expected}")));
         }
     }
 
@@ -151,11 +151,11 @@ mod tests {
     use crate::settings::Workload;
 
     fn read(call: &Call, workload: Workload, body: &str) -> Read<Answer> {
-        let fields: Fields<'_> = serde_json::from_str(body).map_err(|_| (Misdeed::MalformedLine, String::new()))?;
+        let fields: Fields<'_> = serde_json::from_str(body).map_err(|_| (Violation::MalformedLine, String::new()))?;
         answer(call, &Settings { workload, ..Settings::default() }, &fields)
     }
 
-    fn misdeed(call: &Call, body: &str) -> Misdeed {
+    fn violation(call: &Call, body: &str) -> Violation {
         read(call, Workload::Broadcast, body).map_or_else(|(what, _)| what, |answer| panic!("accepted: {answer:?}"))
     }
 
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn replies_that_maelstrom_rejects_are_rejected() {
         let extra = r#"{"type":"read_ok","messages":[],"count":0,"in_reply_to":3}"#;
-        assert_eq!(misdeed(&Call::Read, extra), Misdeed::ExtraKey);
+        assert_eq!(violation(&Call::Read, extra), Violation::ExtraKey);
         for body in [
             r#"{"type":"read_ok","in_reply_to":3}"#,
             r#"{"type":"read_ok","messages":["1"],"in_reply_to":3}"#,
@@ -185,7 +185,7 @@ mod tests {
             r#"{"messages":[],"in_reply_to":3}"#,
             r#"{"type":"read_ok","messages":[],"in_reply_to":3,"msg_id":"x"}"#,
         ] {
-            assert_eq!(misdeed(&Call::Read, body), Misdeed::BadReply, "{body}");
+            assert_eq!(violation(&Call::Read, body), Violation::BadReply, "{body}");
         }
     }
 
@@ -194,19 +194,19 @@ mod tests {
         let number = r#"{"type":"read_ok","value":5,"in_reply_to":1}"#;
         let list = r#"{"type":"read_ok","value":[5],"in_reply_to":1}"#;
         for (workload, body) in [(Workload::GSet, number), (Workload::GCounter, list), (Workload::PnCounter, list)] {
-            assert!(matches!(read(&Call::Read, workload, body), Err((Misdeed::BadReply, _))), "{workload:?}");
+            assert!(matches!(read(&Call::Read, workload, body), Err((Violation::BadReply, _))), "{workload:?}");
         }
     }
 
     #[test]
     fn invalid_envelopes_are_classified() {
         let what = |line: &str| envelope(line.as_bytes()).map_or_else(|(what, _)| what, |_| panic!("accepted {line}"));
-        assert_eq!(what(""), Misdeed::MalformedLine);
-        assert_eq!(what("starting up"), Misdeed::MalformedLine);
-        assert_eq!(what(r#"{"src":"n1","dest":"c1"}"#), Misdeed::MalformedLine);
-        assert_eq!(what(r#"{"src":"n1","dest":"c1","body":{},"time":1}"#), Misdeed::EnvelopeKey);
-        assert_eq!(what(r#"{"id":null,"src":"n1","dest":"c1","body":{}}"#), Misdeed::MalformedLine);
-        assert_eq!(what(r#"{"src":"n1","dest":"n2","body":[1,2]}"#), Misdeed::MalformedLine);
+        assert_eq!(what(""), Violation::MalformedLine);
+        assert_eq!(what("starting up"), Violation::MalformedLine);
+        assert_eq!(what(r#"{"src":"n1","dest":"c1"}"#), Violation::MalformedLine);
+        assert_eq!(what(r#"{"src":"n1","dest":"c1","body":{},"time":1}"#), Violation::EnvelopeKey);
+        assert_eq!(what(r#"{"id":null,"src":"n1","dest":"c1","body":{}}"#), Violation::MalformedLine);
+        assert_eq!(what(r#"{"src":"n1","dest":"n2","body":[1,2]}"#), Violation::MalformedLine);
         assert!(envelope(br#"{"id":5,"src":"n1","dest":"c1","body":{}}"#).is_ok());
     }
 

@@ -3,7 +3,7 @@
 
 use super::{Action, Bench, INIT_TIMEOUT_US, Stage};
 use crate::settings::{Micros, SECOND};
-use crate::trace::Misdeed;
+use crate::trace::Violation;
 
 /// Limits the `init` requests in flight, so that a cluster of 10,000 nodes does not start at the same instant.
 const MAX_CONCURRENT_INITS: usize = 64;
@@ -53,12 +53,12 @@ impl Bench {
     pub(super) fn handle_init_timeout(&mut self, node: usize) {
         let why =
             "no `init_ok` arrived within 10 s. The reply must be one line on stdout, and each line must be flushed";
-        self.complain(node, Misdeed::NoInit, why.to_owned());
+        self.complain(node, Violation::NoInit, why.to_owned());
 
         let suspended = self.suspended.take().unwrap_or_default();
         if self.cluster.up_count() == 0 {
             for other in suspended {
-                self.complain(other, Misdeed::NoInit, why.to_owned());
+                self.complain(other, Violation::NoInit, why.to_owned());
             }
         }
 

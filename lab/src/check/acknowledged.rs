@@ -8,7 +8,7 @@ use super::unanswered::{NOT_SUPPORTED, Unanswered, unanswered};
 use super::view::View;
 use crate::diagnostic::Maelstrom;
 use crate::history::{Op, Outcome, Phase};
-use crate::trace::Misdeed;
+use crate::trace::Violation;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
@@ -17,7 +17,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         report_unanswered(view, unanswered, &mut found);
     } else if main.peek().is_none() {
         // The `protocol` checker reports nodes that failed to start.
-        if view.trace.complaints.iter().any(|complaint| matches!(complaint.what, Misdeed::NoInit | Misdeed::Exit)) {
+        if view.trace.complaints.iter().any(|complaint| matches!(complaint.what, Violation::NoInit | Violation::Exit)) {
             return found;
         }
         found.unknown(

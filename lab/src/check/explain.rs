@@ -13,7 +13,7 @@ use crate::history::{Call, Op, Outcome};
 use crate::settings::{Micros, SECOND};
 use crate::trace::log::{Logged, Party, joined_messages};
 use crate::trace::patterns::{LostUpdate, ServiceCall};
-use crate::trace::{Complaint, Misdeed};
+use crate::trace::{Complaint, Violation};
 
 /// A message that a node sends within this time of a request, or of its reply, is taken to be sent for that request.
 pub(crate) const REACTION_US: Micros = SECOND / 50;
@@ -191,7 +191,7 @@ impl View<'_> {
     /// the time ran out.
     fn failed_topology(&self, complaint: &Complaint) -> Option<usize> {
         let earlier = || self.trace.journeys.log.during(0..=complaint.at_us);
-        if ![Misdeed::NoTopology, Misdeed::Exit].contains(&complaint.what) {
+        if ![Violation::NoTopology, Violation::Exit].contains(&complaint.what) {
             return None;
         }
 
@@ -200,7 +200,7 @@ impl View<'_> {
         // It follows `init`.
         let (at, request) = requests.nth(1).filter(|(_, entry)| entry.json()["type"] == "topology")?;
         let is_answered = earlier().any(|(_, entry)| entry.to == request.from);
-        (complaint.what == Misdeed::NoTopology || !is_answered).then_some(at)
+        (complaint.what == Violation::NoTopology || !is_answered).then_some(at)
     }
 
     /// Explains one of the trace's complaints with the offending line, and the request that led to it.
@@ -210,7 +210,7 @@ impl View<'_> {
 
         let mut line = None;
         let mut simultaneous = self.trace.journeys.log.during(complaint.at_us..=complaint.at_us);
-        if complaint.what != Misdeed::Silent
+        if complaint.what != Violation::Silent
             && let Some((at, entry)) = simultaneous.find(|(_, entry)| entry.from == Party::Server(complaint.node))
         {
             evidence = evidence.with([Event::Logged(at)]);
@@ -228,7 +228,7 @@ impl View<'_> {
         evidence.events.extend(input.evidence.events);
 
         let mut cause = line.and_then(|line| joined_messages(&line.body)).map(str::to_owned).or(input.cause);
-        if cause.is_none() && matches!(complaint.what, Misdeed::Silent | Misdeed::NoInit) {
+        if cause.is_none() && matches!(complaint.what, Violation::Silent | Violation::NoInit) {
             cause = self.trace.journeys.silence_causes.get(&complaint.node).cloned();
         }
         Explanation { evidence, cause }
@@ -263,7 +263,7 @@ impl View<'_> {
         let mut failed = self.history.ops.iter().filter(|op| op.node == node && op.answer().is_none());
         let op = match offending_line {
             Some(line) => line.op.and_then(|op| self.history.ops.get(op)),
-            None if complaint.what == Misdeed::LateReply => failed.rfind(|op| op.completed_us <= at_us),
+            None if complaint.what == Violation::LateReply => failed.rfind(|op| op.completed_us <= at_us),
             None => failed.find(|op| [op.invoked_us, op.completed_us].contains(&at_us)),
         };
         if let Some(op) = op {

@@ -10,7 +10,7 @@ use crate::diagnostic::traffic::too_many;
 use crate::history::{History, Phase};
 use crate::judgement::Validity;
 use crate::settings::{Micros, SECOND, Settings};
-use crate::trace::{Misdeed, Trace};
+use crate::trace::{Trace, Violation};
 
 /// A flood has at least this many messages per operation, and this many per node and second. A slow machine raises the
 /// first figure by delaying the clients, but never the second.
@@ -71,7 +71,7 @@ impl Flood {
         let is_endless = view.trace.faults.is_empty() && view.trace.forwarding_loop().is_some();
         let is_harmful = self.is_overwhelming() || is_endless || has_few_operations || has_timeouts;
         // An exit states its own cause.
-        let has_exit = view.trace.complaints.iter().any(|complaint| complaint.what == Misdeed::Exit);
+        let has_exit = view.trace.complaints.iter().any(|complaint| complaint.what == Violation::Exit);
         let diagnostic = if is_harmful && !has_exit {
             found.note(Diagnostic::FLOOD, Validity::Invalid, symptom)
         } else {

@@ -49,7 +49,7 @@ pub(crate) fn was_stalled(trace: &Trace) -> bool {
 mod tests {
     use crate::check::testing::Run;
     use crate::settings::Workload;
-    use crate::trace::{Lateness, Misdeed};
+    use crate::trace::{Lateness, Violation};
 
     #[test]
     fn late_lab_produces_a_warning() {
@@ -67,7 +67,7 @@ mod tests {
     fn many_short_delays_are_reported_even_beside_a_silent_node() {
         let mut run = Run::new(Workload::Broadcast, 1);
         run.trace.lateness = Lateness { worst_us: 90_000, at_us: 0, sum_us: 5_000_000 };
-        run.complain(100, 0, Misdeed::Silent, "no reply");
+        run.complain(100, 0, Violation::Silent, "no reply");
         assert!(!run.findings("machine")[0].follows);
     }
 }

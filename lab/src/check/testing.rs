@@ -11,7 +11,7 @@ use crate::judge::{diagnose, judge};
 use crate::judgement::{Finding, Judgement, Validity};
 use crate::settings::{Micros, SECOND, Settings, Workload};
 use crate::trace::log::{Logged, Party};
-use crate::trace::{Complaint, Death, End, FaultChange, FaultEvent, Misdeed, PeerMessage, Trace};
+use crate::trace::{Complaint, Death, End, FaultChange, FaultEvent, PeerMessage, Trace, Violation};
 
 /// A run under construction. Times are in milliseconds.
 pub(crate) struct Run {
@@ -111,7 +111,7 @@ impl Run {
         self.trace.deaths.push(death);
     }
 
-    pub(crate) fn complain(&mut self, at: Micros, node: usize, what: Misdeed, detail: &str) {
+    pub(crate) fn complain(&mut self, at: Micros, node: usize, what: Violation, detail: &str) {
         self.trace.complaints.push(Complaint { at_us: at * 1000, node, what, detail: detail.to_owned() });
         self.trace.complaints_total += 1;
     }

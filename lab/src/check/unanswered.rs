@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::machine::was_stalled;
 use crate::history::{Call, History, Op, Outcome};
 use crate::settings::{Micros, SECOND, Settings};
-use crate::trace::{Complaint, Misdeed, Trace};
+use crate::trace::{Complaint, Trace, Violation};
 
 /// How long a run continues after a malformed reply, because the node may get later ones right.
 const MALFORMED_TIMEOUT_US: Micros = 2 * SECOND;
@@ -47,7 +47,7 @@ pub(super) fn unanswered<'a>(
     now: Option<Micros>,
 ) -> Option<Unanswered<'a>> {
     // Other faults excuse a node, and an exit has its own finding.
-    if !settings.faults.has_only_partitions() || trace.complaints.iter().any(|seen| seen.what == Misdeed::Exit) {
+    if !settings.faults.has_only_partitions() || trace.complaints.iter().any(|seen| seen.what == Violation::Exit) {
         return None;
     }
 

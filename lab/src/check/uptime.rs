@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::settings::Micros;
-use crate::trace::{FaultChange, Misdeed, NEVER, Step, Trace};
+use crate::trace::{FaultChange, NEVER, Step, Trace, Violation};
 
 /// A start or an exit of a process.
 struct Change {
@@ -45,7 +45,7 @@ impl Uptime {
                 _ => {}
             }
         }
-        for complaint in trace.complaints.iter().filter(|complaint| complaint.what == Misdeed::Exit) {
+        for complaint in trace.complaints.iter().filter(|complaint| complaint.what == Violation::Exit) {
             record(complaint.node, Change { at_us: complaint.at_us, is_start: false });
         }
 

@@ -32,7 +32,7 @@ use crate::process::Go;
 use crate::report::text::{plural, printable, wrap};
 use crate::report::{BUILT_IN, CHALLENGES, Challenge, Report, Reservation, Severity, brief, explanation, passed};
 use crate::settings::{MAELSTROM_RECOVERY_US, Micros, SECOND, Settings, Topology};
-use crate::trace::Misdeed;
+use crate::trace::Violation;
 
 /// The faults of one run.
 struct Schedule {
@@ -277,7 +277,7 @@ impl Runner<'_> {
         let tested = test::test_while(&self.test, bench, self.candidate.clone(), &go)?;
 
         let report = tested.report("", Some(self.part));
-        let has_exit = report.trace.complaints.iter().any(|complaint| complaint.what == Misdeed::Exit);
+        let has_exit = report.trace.complaints.iter().any(|complaint| complaint.what == Violation::Exit);
         let has_ended_early = report.trace.is_cut_short || has_exit;
         if has_ended_early && !self.part.can_blame_machine(&report) {
             failed_early.get_or_init(|| schedule.name);

@@ -269,7 +269,7 @@ mod tests {
     use super::super::testing::{self, Sample};
     use super::*;
     use crate::settings::{FaultKind, Scheduled};
-    use crate::trace::Misdeed;
+    use crate::trace::Violation;
 
     /// A partition that lasts from this second until the load ends, after 20 s.
     fn split_at(second: Micros) -> Vec<Scheduled> {
@@ -368,15 +368,15 @@ mod tests {
             challenges(&Run { tuning: None, ..sample.run() })
         };
 
-        let text = verdict(&[7, 7], Misdeed::SecondReply);
+        let text = verdict(&[7, 7], Violation::SecondReply);
         assert!(
             text.contains("3a: passed by Maelstrom's rules, but a reply listed a value more than once\n"),
             "{text}"
         );
         assert!(text.contains("\nChecked only by the lab (protocol)") && text.contains("lab (duplicates)"));
 
-        assert!(verdict(&[], Misdeed::Silent).contains("3a: not passed: 1 value was lost"));
-        assert!(verdict(&[7], Misdeed::Exit).contains("3a: not passed: n0 exited"));
+        assert!(verdict(&[], Violation::Silent).contains("3a: not passed: 1 value was lost"));
+        assert!(verdict(&[7], Violation::Exit).contains("3a: not passed: n0 exited"));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::text::{bytes, count, cut_at_sentence, ms, pack, percent, plural, prin
 use super::{Lead, Report, Run, facts, sequence};
 use crate::diagnostic::Diagnostic;
 use crate::judgement::{Finding, OpCount, Quantiles, Validity};
-use crate::trace::Misdeed;
+use crate::trace::Violation;
 
 /// The maximum number of findings below the verdict.
 const MAX_FINDINGS: usize = 5;
@@ -240,7 +240,7 @@ fn add_other_findings(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
         let names: BTreeSet<&str> = consequences.iter().map(|finding| finding.checker).collect();
         let names = names.into_iter().collect::<Vec<_>>().join(", ");
         page.entry("later", Paint::Bold, &format!("once that is fixed, these can be judged: {names}"), 2);
-    } else if run.trace.complaints.iter().any(|complaint| complaint.what != Misdeed::TooEarly) {
+    } else if run.trace.complaints.iter().any(|complaint| complaint.what != Violation::TooEarly) {
         let text = format!("nodes violated it {}", plural(run.trace.complaints_total as usize, "time"));
         page.entry("protocol", Paint::Bold, &text, 1);
     }

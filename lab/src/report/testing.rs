@@ -4,7 +4,7 @@ use crate::check::figures::quantiles;
 use crate::history::{Answer, Call, History, Op, Outcome, Phase};
 use crate::judgement::{Finding, Judgement, OpCount, SetFigures, Slow, Validity};
 use crate::settings::{FaultKind, Micros, SECOND, Settings, Workload};
-use crate::trace::{Complaint, End, FaultChange, FaultEvent, Misdeed, NEVER, NetCounts, PeerMessage, Trace};
+use crate::trace::{Complaint, End, FaultChange, FaultEvent, NEVER, NetCounts, PeerMessage, Trace, Violation};
 
 use super::{CHALLENGES, Challenge, Run};
 
@@ -161,7 +161,7 @@ pub(super) fn invalid_run() -> Sample {
         sample.trace.complaints.push(Complaint {
             at_us: 1_000_000 + 50_000 * i as u64,
             node: i % 25,
-            what: if i % 2 == 0 { Misdeed::MalformedLine } else { Misdeed::ExtraKey },
+            what: if i % 2 == 0 { Violation::MalformedLine } else { Violation::ExtraKey },
             detail: format!("<script>alert({i})</script> & \u{1b}[2J {}", "x".repeat(200)),
         });
     }

@@ -171,7 +171,7 @@ mod tests {
     use crate::check::testing::Run;
     use crate::history::Scalar;
     use crate::settings::{FaultKind, SECOND, Workload};
-    use crate::trace::{Misdeed, Views};
+    use crate::trace::{Views, Violation};
 
     /// The node whose clock is wrong.
     const SUSPECT: usize = 1;
@@ -253,7 +253,7 @@ mod tests {
             let mut run = with_repeated_incarnation(Workload::Broadcast);
             run.add(0, 50, 51, 7);
             run.end(&[7]);
-            run.complain(2_000, SUSPECT, Misdeed::NumberTwice, "a change previously had different content");
+            run.complain(2_000, SUSPECT, Violation::NumberTwice, "a change previously had different content");
             run.trace.journeys.nodes_with_reused_numbers.extend(nodes);
             run
         };

@@ -13,7 +13,7 @@ use crate::diagnostic::traffic::too_many;
 use crate::diagnostic::{Diagnostic, Evidence, Example};
 use crate::judgement::{Finding, Validity};
 use crate::settings::Micros;
-use crate::trace::Misdeed;
+use crate::trace::Violation;
 
 /// One value may be delayed by several stalls of the lab, or miss a batch because of one.
 const STALLS_PER_VALUE: Micros = 3;
@@ -90,7 +90,7 @@ impl Challenge {
         let has_timeouts = history.ops.iter().any(|op| op.completed_us >= op.invoked_us + settings.timeout_us);
         let never_started = history.ops.is_empty();
         let violates_only_timing = trace.complaints.iter().all(|complaint| {
-            matches!(complaint.what, Misdeed::LateReply | Misdeed::Silent | Misdeed::NoInit | Misdeed::TooEarly)
+            matches!(complaint.what, Violation::LateReply | Violation::Silent | Violation::NoInit | Violation::TooEarly)
         });
         (has_timeouts || never_started) && violates_only_timing
     }

@@ -4,7 +4,7 @@ use super::super::testing::Sample;
 use super::*;
 use crate::check::testing::Run;
 use crate::history::{Answer, Call};
-use crate::trace::{End, Misdeed, NEVER};
+use crate::trace::{End, NEVER, Violation};
 
 const NODES: usize = 25;
 const LOAD_MS: Micros = 10_000;
@@ -71,11 +71,11 @@ fn run_of(kind: Node) -> Run {
                 run.read(node, FINAL_MS, FINAL_MS + 1, &values[1..])
             }
             (Node::Crashed, 1) => {
-                run.complain(LOAD_MS, node, Misdeed::Exit, "status 1");
+                run.complain(LOAD_MS, node, Violation::Exit, "status 1");
                 run.info(node, FINAL_MS, Call::Read)
             }
             (Node::Hanging, 1) => {
-                run.complain(FINAL_MS, node, Misdeed::Silent, "no reply");
+                run.complain(FINAL_MS, node, Violation::Silent, "no reply");
                 run.info(node, FINAL_MS, Call::Read)
             }
             (Node::Rejecting, 1) => run.fail(node, FINAL_MS, Call::Read),

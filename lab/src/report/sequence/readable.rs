@@ -8,7 +8,7 @@ use super::super::text::cut;
 use super::shortened;
 use crate::diagnostic::Evidence;
 use crate::trace::log::Logged;
-use crate::trace::{Misdeed, Trace};
+use crate::trace::{Trace, Violation};
 
 /// How many items each list and object keeps, in the order in which they are tried.
 const ITEMS: [usize; 7] = [usize::MAX, 12, 8, 5, 3, 2, 1];
@@ -18,9 +18,9 @@ const MAX_TUPLE: usize = 3;
 /// A message of the evidence in at most `max` characters.
 pub(super) fn in_evidence(trace: &Trace, evidence: &Evidence, entry: &Logged, max: usize) -> String {
     // In most protocol violations, the exact form of the message matters.
-    let is_exact = evidence
-        .violation()
-        .is_some_and(|at| !matches!(trace.complaints[at].what, Misdeed::Silent | Misdeed::LateReply | Misdeed::Exit));
+    let is_exact = evidence.violation().is_some_and(|at| {
+        !matches!(trace.complaints[at].what, Violation::Silent | Violation::LateReply | Violation::Exit)
+    });
     let (key, offset) = evidence.entry.unzip();
     let subject = Subject { key: key.map(|key| key.to_string()), number: offset.or(evidence.value) };
 

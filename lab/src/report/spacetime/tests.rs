@@ -7,7 +7,7 @@ use super::*;
 use crate::diagnostic::{Event, Evidence};
 use crate::history::{Answer, Call, Op, Outcome, Phase};
 use crate::judgement::{Slow, Validity};
-use crate::trace::{Complaint, End, FaultChange, FaultEvent, Misdeed, NEVER, PeerMessage};
+use crate::trace::{Complaint, End, FaultChange, FaultEvent, NEVER, PeerMessage, Violation};
 
 const MS: Micros = 1_000;
 
@@ -101,7 +101,12 @@ fn tooltip_gives_send_time_and_contents() {
 fn invalid_run_focuses_on_its_first_finding() {
     let mut sample = sample();
     let at_us = 5 * SECOND;
-    sample.trace.complaints.push(Complaint { at_us, node: 3, what: Misdeed::MalformedLine, detail: "<x>".to_owned() });
+    sample.trace.complaints.push(Complaint {
+        at_us,
+        node: 3,
+        what: Violation::MalformedLine,
+        detail: "<x>".to_owned(),
+    });
     sample.judgement.validity = Validity::Invalid;
     let failure = failure(Evidence::default().with([Event::Violation(0)]));
     let run = sample.run();
