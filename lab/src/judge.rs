@@ -3,22 +3,38 @@
 //! The result is the lab's verdict, VALID, INVALID or NOT JUDGED. A challenge is decided afterwards, from the same
 //! findings, in `report/challenges/failure.rs`.
 //!
-//! Each checker returns a `Found`, with its statistics and its `Diagnostic`s. A [`Finding`] is the public form of a
-//! diagnostic, without the evidence. The [`Judgement`] has the verdict and all findings, and a `Diagnosis` is a
-//! judgement with its diagnostics.
+//! Each checker returns a `Found`, with its statistics and its [`Diagnostic`]s. The [`Judgement`] has the verdict and
+//! the diagnostics of all checkers.
 
 use clap::ValueEnum as _;
 
 use crate::check::view::View;
 use crate::check::{AFTER, AVAILABILITY, BEFORE, Checker, figures, machine};
-use crate::diagnostic::{Diagnosis, Diagnostic, Maelstrom};
+use crate::diagnostic::{Diagnostic, Maelstrom};
 use crate::history::{History, Op};
-use crate::judgement::{Finding, Judgement, Validity};
+use crate::judgement::{Judgement, Validity};
 use crate::settings::{Micros, Settings, Workload};
 use crate::trace::{Complaint, Trace, Violation};
 
 /// The checkers that depend on timing. Their findings prove nothing if the machine stalled.
 const TIMING_CHECKERS: [&str; 4] = ["availability", "throughput", "storm", "silence"];
+
+/// The checkers that apply Maelstrom's rules, except where a diagnostic is marked as the lab's own.
+///
+/// Set-full misses a value that only some final reads lack, unless one of those happens to be invoked last.
+/// `convergence` is the same rule for every order of these reads.
+const MAELSTROM_CHECKERS: [&str; 10] = [
+    "acknowledged",
+    "protocol",
+    "availability",
+    "echo",
+    "unique-ids",
+    "set-full",
+    "convergence",
+    "counter",
+    "kafka",
+    "txn",
+];
 
 /// The checker that reports failed nodes.
 const PROTOCOL: &str = "protocol";
@@ -48,11 +64,11 @@ pub fn checkers() -> Vec<Checker> {
 /// Judges a run.
 #[must_use]
 pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement {
-    diagnose(&View::new(settings, history, trace)).judgement
+    judge_view(&View::new(settings, history, trace))
 }
 
-/// Judges a run, and keeps the data behind its findings.
-pub(crate) fn diagnose(view: &View<'_>) -> Diagnosis {
+/// Judges a run through a view that the caller has adjusted.
+pub(crate) fn judge_view(view: &View<'_>) -> Judgement {
     let mut judgement = figures::plain(view, |call| view.settings.workload.request(call));
     let mut diagnostics = run_checkers(view, &mut judgement);
 
@@ -69,15 +85,15 @@ pub(crate) fn diagnose(view: &View<'_>) -> Diagnosis {
 
     // Causes come before consequences, and among each, failures before warnings before remarks.
     diagnostics.sort_by_key(|diagnostic| {
-        (diagnostic.follows, std::cmp::Reverse((diagnostic.validity, diagnostic.only_warns())))
+        (diagnostic.follows, std::cmp::Reverse((diagnostic.validity, diagnostic.is_warning)))
     });
-    judgement.findings = diagnostics.iter().map(Diagnostic::finding).collect();
 
     // The worst finding is the verdict. An aborted run is never valid.
     let at_best = if view.trace.is_cut_short { Validity::Unknown } else { Validity::Valid };
     let counted = diagnostics.iter().filter(|diagnostic| !diagnostic.follows && !is_ignored(view, diagnostic.checker));
     judgement.validity = counted.map(|diagnostic| diagnostic.validity).fold(at_best, Validity::max);
-    Diagnosis { judgement, diagnostics }
+    judgement.findings = diagnostics;
+    judgement
 }
 
 fn is_ignored(view: &View<'_>, checker: &str) -> bool {
@@ -96,12 +112,12 @@ fn run_checkers(view: &View<'_>, judgement: &mut Judgement) -> Vec<Diagnostic> {
         }
 
         // A kind of request that never succeeds explains the findings of the later checkers.
-        let is_root_cause = checker.name == Finding::ACKNOWLEDGED
+        let is_root_cause = checker.name == Diagnostic::ACKNOWLEDGED
             && found.diagnostics.iter().any(|diagnostic| diagnostic.validity == Validity::Invalid);
         has_root_cause |= is_root_cause && !is_ignored(view, checker.name);
 
         // Missing results prove nothing in an aborted run, and late ones nothing on a stalled machine.
-        let is_certain = is_root_cause || [PROTOCOL, Finding::MACHINE].contains(&checker.name);
+        let is_certain = is_root_cause || [PROTOCOL, Diagnostic::MACHINE].contains(&checker.name);
         let is_incomplete = view.trace.is_cut_short && !is_certain;
         let is_distorted = machine::was_stalled(view.trace) && TIMING_CHECKERS.contains(&checker.name);
 
@@ -109,7 +125,8 @@ fn run_checkers(view: &View<'_>, judgement: &mut Judgement) -> Vec<Diagnostic> {
             diagnostic.checker = checker.name;
             // A warning that knows its cause, such as a forwarding loop, may be the reason why a node failed.
             diagnostic.follows = has_root_cause && !is_certain && !diagnostic.is_warning_with_cause();
-            if !diagnostic.finding().is_checked_by_maelstrom() && diagnostic.maelstrom != Maelstrom::Unrelated {
+            let has_counterpart = MAELSTROM_CHECKERS.contains(&checker.name) && diagnostic.validity != Validity::Valid;
+            if !has_counterpart && diagnostic.maelstrom != Maelstrom::Unrelated {
                 diagnostic.maelstrom = Maelstrom::Ignores;
             }
 
@@ -143,23 +160,6 @@ fn attribute_to_flood(diagnostics: &mut [Diagnostic]) {
             diagnostic.cause = None;
         }
     }
-}
-
-/// The data behind the findings of a [`Judgement`], which cannot hold it. The run is judged again, and a finding that
-/// the caller has added or changed gets no evidence.
-pub(crate) fn diagnostics_of(
-    settings: &Settings,
-    history: &History,
-    trace: &Trace,
-    findings: &[Finding],
-) -> Vec<Diagnostic> {
-    if findings.is_empty() {
-        return Vec::new();
-    }
-
-    let known = diagnose(&View::new(settings, history, trace)).diagnostics;
-    let source = |finding: &Finding| known.iter().find(|known| known.finding() == *finding).cloned();
-    findings.iter().map(|finding| source(finding).unwrap_or_else(|| finding.into())).collect()
 }
 
 /// Whether the operations of a run in progress show a failure that nothing can undo.

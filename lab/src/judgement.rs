@@ -1,89 +1,10 @@
 //! The result of a run: the verdict, the findings and the statistics.
 
 use serde::Serialize;
-use serde::ser::{SerializeMap as _, Serializer};
 
 use crate::settings::Micros;
 
-/// Whether a run is valid. A greater value is worse.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Validity {
-    /// All checks passed.
-    Valid,
-    /// The run could not be judged, for example because no node started or nothing was acknowledged.
-    Unknown,
-    /// A required property was violated.
-    Invalid,
-}
-
-/// One finding of a checker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    /// The checker's name, as `--ignore` accepts it, or `exception` for an exception in a node's log.
-    pub checker: &'static str,
-    /// The severity. `Valid` marks a remark.
-    pub validity: Validity,
-    /// Whether to show the finding prominently, although it fails no challenge. With the severity `Invalid`, it marks a
-    /// rule of the lab in a checker that otherwise applies Maelstrom's rules.
-    pub is_warning: bool,
-    /// Whether the finding may be a mere consequence of a node failure. Such findings do not affect the verdict.
-    pub follows: bool,
-    /// A human-readable sentence with the first examples: "3 values were lost: 17 (acknowledged by n3 at 4.21 s), …".
-    pub message: String,
-}
-
-impl Finding {
-    /// The `checker` of the warning that quotes an exception from a node's log.
-    pub(crate) const EXCEPTION: &str = "exception";
-    /// The `checker` that reports an overloaded machine.
-    pub(crate) const MACHINE: &str = "machine";
-    /// The `checker` that reports requests that never succeed.
-    pub(crate) const ACKNOWLEDGED: &str = "acknowledged";
-
-    /// Whether the finding is a warning for the lab too.
-    pub(crate) fn only_warns(&self) -> bool {
-        self.is_warning && self.validity == Validity::Valid
-    }
-
-    /// Whether Maelstrom also fails a run for this, so that the finding decides a challenge. In JSON, this is the field
-    /// `checked_by_maelstrom`.
-    #[must_use]
-    pub fn is_checked_by_maelstrom(&self) -> bool {
-        // Set-full misses a value that only some final reads lack, unless one of those happens to be invoked last.
-        // `convergence` is the same rule for every order of these reads.
-        const MAELSTROM_CHECKERS: [&str; 10] = [
-            "acknowledged",
-            "protocol",
-            "availability",
-            "echo",
-            "unique-ids",
-            "set-full",
-            "convergence",
-            "counter",
-            "kafka",
-            "txn",
-        ];
-
-        // On a failure, `is_warning` marks a rule that is stricter than Maelstrom's version of the checker.
-        MAELSTROM_CHECKERS.contains(&self.checker) && self.validity != Validity::Valid && !self.is_warning
-    }
-}
-
-impl Serialize for Finding {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(5 + usize::from(self.follows)))?;
-        map.serialize_entry("checker", self.checker)?;
-        map.serialize_entry("validity", &self.validity)?;
-        map.serialize_entry("is_warning", &self.only_warns())?;
-        map.serialize_entry("checked_by_maelstrom", &self.is_checked_by_maelstrom())?;
-        if self.follows {
-            map.serialize_entry("follows", &true)?;
-        }
-        map.serialize_entry("message", &self.message)?;
-        map.end()
-    }
-}
+pub use crate::diagnostic::{Diagnostic, Validity};
 
 /// Minimum, quantiles and maximum of a latency in milliseconds: `sorted[min(n - 1, floor(n · q))]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -187,7 +108,7 @@ pub struct Judgement {
     /// The worst of the findings that are not ignored.
     pub validity: Validity,
     /// The findings, worst first.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<Diagnostic>,
     /// Checkers that ran and found nothing.
     pub passed: Vec<&'static str>,
     /// Operations by kind.
@@ -232,6 +153,15 @@ pub struct Judgement {
 }
 
 impl Judgement {
+    /// Adds a warning directly after the failures. It does not change the verdict.
+    pub(crate) fn warn(&mut self, checker: &'static str, symptom: String) -> &mut Diagnostic {
+        let is_failure = |found: &&Diagnostic| found.validity != Validity::Valid && !found.follows;
+        let at = self.findings.iter().take_while(is_failure).count();
+
+        let warning = Diagnostic { checker, is_warning: true, ..Diagnostic::new(checker, Validity::Valid, symptom) };
+        self.findings.insert_mut(at, warning)
+    }
+
     /// Messages between nodes per acknowledged value, as `gossip_stats` counts. Not finite if there is no such value.
     pub(crate) fn messages_per_broadcast(&self) -> f64 {
         let messages = self.messages_per_op * self.invocations as f64;

@@ -30,7 +30,7 @@
 //! | [`shrink`] | minimizes a failing run |
 //! | [`check`] | general checkers, and building blocks for data type checkers |
 //! | [`mod@judge`] | selects and orders the checkers |
-//! | `diagnostic` | what a checker has found, as data: symptom, evidence and cause |
+//! | `diagnostic` | a finding of a checker, as data: symptom, evidence and cause |
 //! | [`judgement`] | the result |
 //! | [`report`] | terminal, file and HTML output |
 //! | `samples` | the sample conversations of an exercise page |

@@ -134,11 +134,11 @@ fn run(nodes: usize, startup_us: Micros, reads: Reads) -> Ending {
 
     let (settings, history, trace) = bench.finish();
     let findings = judge(&settings, &history, &trace).findings;
-    let finding = findings.into_iter().find(crate::judgement::Finding::is_checked_by_maelstrom);
+    let finding = findings.into_iter().find(crate::judgement::Diagnostic::is_checked_by_maelstrom);
     Ending {
         at_us: trace.end_us,
         is_early: trace.is_cut_short,
-        finding: finding.map(|finding| finding.message).unwrap_or_default(),
+        finding: finding.map(|finding| finding.message()).unwrap_or_default(),
     }
 }
 

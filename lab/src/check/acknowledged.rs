@@ -117,8 +117,8 @@ mod tests {
         run.fail(0, 100, Call::Add(7));
 
         let findings = run.judge().findings;
-        assert!(findings.iter().any(|finding| finding.message == "No operation was acknowledged."), "{findings:?}");
-        assert!(findings.iter().all(|finding| !finding.message.contains('?')), "{findings:?}");
+        assert!(findings.iter().any(|finding| finding.message() == "No operation was acknowledged."), "{findings:?}");
+        assert!(findings.iter().all(|finding| !finding.message().contains('?')), "{findings:?}");
     }
 
     #[test]

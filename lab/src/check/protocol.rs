@@ -256,6 +256,6 @@ mod tests {
         run.complain(100, 0, Violation::LateReply, "x");
         run.trace.complaints_total = 500;
 
-        assert!(run.findings("protocol").iter().any(|finding| finding.message.contains("first 1 of 500")));
+        assert!(run.findings("protocol").iter().any(|finding| finding.message().contains("first 1 of 500")));
     }
 }

@@ -4,11 +4,10 @@
 
 use proptest::prelude::*;
 
-use super::view::View;
 use crate::diagnostic::Diagnostic;
 use crate::history::{Answer, Call, History, Op, Outcome, Phase};
-use crate::judge::{diagnose, judge};
-use crate::judgement::{Finding, Judgement, Validity};
+use crate::judge::judge;
+use crate::judgement::{Judgement, Validity};
 use crate::settings::{Micros, SECOND, Settings, Workload};
 use crate::trace::log::{Logged, Party};
 use crate::trace::{Complaint, Death, End, FaultChange, FaultEvent, PeerMessage, Trace, Violation};
@@ -158,7 +157,7 @@ impl Run {
 
     /// The worst diagnostic of one checker.
     pub(crate) fn diagnostic(&self, checker: &str) -> Diagnostic {
-        let all = diagnose(&View::new(&self.settings, &self.history, &self.trace)).diagnostics;
+        let all = self.judge().findings;
         all.into_iter().find(|found| found.checker == checker).unwrap()
     }
 
@@ -166,7 +165,7 @@ impl Run {
     /// mistake.
     #[track_caller]
     pub(crate) fn clause(&self, checker: &str) -> Option<String> {
-        let mut all = diagnose(&View::new(&self.settings, &self.history, &self.trace)).diagnostics;
+        let mut all = self.judge().findings;
         all.retain(|found| found.checker == checker);
 
         assert!(!all.is_empty(), "{checker} should have a finding");
@@ -174,7 +173,7 @@ impl Run {
     }
 
     /// The findings of one checker.
-    pub(crate) fn findings(&self, checker: &str) -> Vec<Finding> {
+    pub(crate) fn findings(&self, checker: &str) -> Vec<Diagnostic> {
         let findings = self.judge().findings;
         findings.into_iter().filter(|finding| finding.checker == checker).collect()
     }
@@ -206,9 +205,9 @@ impl Run {
     pub(crate) fn finds(&self, checker: &str, validity: Validity, parts: &[&str]) {
         let findings = self.findings(checker);
         let [finding] = findings.as_slice() else { panic!("{checker} should have exactly one finding: {findings:#?}") };
-        assert_eq!(finding.validity, validity, "{}", finding.message);
+        assert_eq!(finding.validity, validity, "{}", finding.message());
         for part in parts {
-            assert!(finding.message.contains(part), "{part:?} is not in {:?}", finding.message);
+            assert!(finding.message().contains(part), "{part:?} is not in {:?}", finding.message());
         }
     }
 }

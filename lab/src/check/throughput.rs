@@ -93,7 +93,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             view.explain_failure(slowest).evidence
         };
     }
-    if low.only_warns() && (is_lab_late || are_replies_prompt) {
+    if low.is_warning && (is_lab_late || are_replies_prompt) {
         low.maelstrom = Maelstrom::Unrelated;
     }
 

@@ -27,7 +27,7 @@ use crate::check::{cannot_pass, is_overwhelmed};
 use crate::diagnostic::Diagnostic;
 use crate::fault::parse_schedule;
 use crate::judge::has_irreversible_failure;
-use crate::judgement::{Finding, Validity};
+use crate::judgement::Validity;
 use crate::process::Go;
 use crate::report::text::{plural, printable, wrap};
 use crate::report::{BUILT_IN, CHALLENGES, Challenge, Report, Reservation, Severity, brief, explanation, passed};
@@ -349,7 +349,7 @@ impl Screen {
                 self.reservation = reservation;
                 self.files = files;
             }
-            for diagnostic in report.diagnostics.iter().filter(|diagnostic| !diagnostic.follows) {
+            for diagnostic in report.judgement.findings.iter().filter(|diagnostic| !diagnostic.follows) {
                 self.add_note(&report, diagnostic);
             }
             return Ok(End::Valid);
@@ -389,9 +389,7 @@ impl Screen {
         let text = match diagnostic.validity {
             Validity::Valid if diagnostic.is_warning => format!("Warning: {}", printable(&diagnostic.scoped())),
             Validity::Valid => return,
-            Validity::Unknown | Validity::Invalid => {
-                Challenge::lab_only_line(&Finding { message: diagnostic.details.clone(), ..diagnostic.finding() })
-            }
+            Validity::Unknown | Validity::Invalid => Challenge::lab_only_line(diagnostic),
         };
 
         let Diagnostic { checker, rule, .. } = *diagnostic;

@@ -8,7 +8,6 @@ use std::path::Path;
 use rumormill_core::rare::Rare;
 
 use super::this_command;
-use crate::diagnostic::Diagnosis;
 use crate::judgement::{Judgement, Validity};
 use crate::settings::Settings;
 use crate::sim::Simulated;
@@ -86,16 +85,15 @@ impl RunSummary {
     }
 
     /// `requested` are the settings before any extension of the recovery time.
-    pub(super) fn of(requested: &Settings, done: &Simulated, diagnosis: &Diagnosis) -> Self {
-        let Diagnosis { judgement, diagnostics } = diagnosis;
+    pub(super) fn of(requested: &Settings, done: &Simulated, judgement: &Judgement) -> Self {
         let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
 
         Self {
             seed: done.settings.seed,
             validity: judgement.validity,
-            is_limit: limits::explain_all(done, diagnostics),
+            is_limit: limits::explain_all(done, &judgement.findings),
             is_extended: done.settings.recovery_us > requested.recovery_us,
-            reason: worst.map(|finding| (finding.checker.to_owned(), finding.message.clone())),
+            reason: worst.map(|finding| (finding.checker.to_owned(), finding.message())),
             wrong: judgement
                 .findings
                 .iter()

@@ -19,11 +19,10 @@ use super::shrink::{self, Time, Trials};
 use super::{End, fresh_seed, host, replay, this_command, this_command_with};
 use crate::bench::{Bench, Progress};
 use crate::check::trial_is_over;
-use crate::check::view::View;
-use crate::diagnostic::{Diagnosis, Diagnostic};
+use crate::diagnostic::Diagnostic;
 use crate::history::History;
 use crate::judge;
-use crate::judgement::{Finding, Validity};
+use crate::judgement::{Judgement, Validity};
 use crate::process::{self, Exception, Go, Output, Program};
 use crate::recording::{self, Event, Request};
 use crate::report::{self, CHALLENGES, Challenge, Report, Run};
@@ -95,7 +94,7 @@ pub(super) struct Tested {
     settings: Settings,
     history: History,
     trace: Trace,
-    diagnosis: Diagnosis,
+    judgement: Judgement,
     pub folder: PathBuf,
     /// The nodes with an exception in their logs.
     raised: Vec<usize>,
@@ -194,13 +193,13 @@ fn test_each(
                 _ => format!("{}, seed {seed}: {}\n", candidate.name, report::headline(&tested.run(""))),
             };
             print(&(shown + &report_line(&tested, None)))?;
-            if tested.diagnosis.judgement.validity != Validity::Valid {
+            if tested.judgement.validity != Validity::Valid {
                 print(&replay::hint("test", &tested.folder))?;
             }
             if stop.load(Ordering::Relaxed) > 0 {
                 let what = if tested.trace.is_cut_short { "the run was aborted" } else { "clients stopped early" };
                 print(&format!("Interrupted: {what}, and nothing else is run.\n"))?;
-                return Ok(tested.diagnosis.judgement.validity.into());
+                return Ok(tested.judgement.validity.into());
             }
 
             shrink_failure(options, &tested, stop)?;
@@ -219,7 +218,7 @@ fn test_each(
     if candidates.len() > 1 || options.seeds > 1 {
         compare(options, &all)?;
     }
-    Ok(all.iter().flatten().map(|tested| End::from(tested.diagnosis.judgement.validity)).max().unwrap_or(End::Unknown))
+    Ok(all.iter().flatten().map(|tested| End::from(tested.judgement.validity)).max().unwrap_or(End::Unknown))
 }
 
 /// Shows the programs side by side, and writes the page `comparison.html` beside the results of the last run.
@@ -251,12 +250,12 @@ impl Tested {
             command,
             history: &self.history,
             trace: &self.trace,
-            judgement: &self.diagnosis.judgement,
+            judgement: &self.judgement,
         }
     }
 
     pub(super) fn report<'a>(&'a self, command: &'a str, challenge: Option<&'a Challenge>) -> Report<'a> {
-        let mut report = Report::new(self.run(command), &self.diagnosis.diagnostics);
+        let mut report = Report::new(self.run(command));
         let program = &self.candidate.recorded;
         report.challenge = challenge;
         report.is_built_in = program.bin.is_none() && program.bin_for.is_empty();
@@ -295,13 +294,13 @@ pub(super) fn test_while(
         messages.flush().map_err(failed)?;
     }
 
-    let mut diagnosis = judge::diagnose(&View::new(&settings, &history, &trace));
+    let mut judgement = judge::judge(&settings, &history, &trace);
     let exceptions = (0..settings.seats()).filter_map(|node| Some((node, process::exception(&log(&folder, node))?)));
     let mut exceptions: Vec<(usize, Exception)> = exceptions.collect();
     exceptions.sort_by_key(|(_, exception)| exception.is_expected);
-    warn_of(&exceptions, &trace, &mut diagnosis);
+    warn_of(&exceptions, &trace, &mut judgement);
     let raised = exceptions.iter().map(|(node, _)| *node).collect();
-    Ok(Tested { candidate, settings, history, trace, diagnosis, folder, raised })
+    Ok(Tested { candidate, settings, history, trace, judgement, folder, raised })
 }
 
 /// Runs a program without faults until each kind of request has succeeded. Returns the run only if it failed.
@@ -324,8 +323,8 @@ pub(super) fn trial(
         return Err("interrupted before there was a verdict".to_owned());
     }
 
-    let fails = |finding: &Finding| finding.validity == Validity::Invalid && finding.is_checked_by_maelstrom();
-    if tested.history.ops.is_empty() || tested.diagnosis.judgement.findings.iter().any(fails) {
+    let fails = |finding: &Diagnostic| finding.validity == Validity::Invalid && finding.is_checked_by_maelstrom();
+    if tested.history.ops.is_empty() || tested.judgement.findings.iter().any(fails) {
         return Ok(Some(tested));
     }
 
@@ -335,12 +334,12 @@ pub(super) fn trial(
 
 /// Adds a warning that quotes the first node's exception, unless the reason for the verdict already quotes it. The
 /// warning does not change the verdict.
-fn warn_of(exceptions: &[(usize, Exception)], trace: &Trace, diagnosis: &mut Diagnosis) {
+fn warn_of(exceptions: &[(usize, Exception)], trace: &Trace, judgement: &mut Judgement) {
     let Some(((node, Exception { description, is_expected }), others)) = exceptions.split_first() else { return };
     let quotes = |worst: &Diagnostic| {
         worst.evidence.violation().is_some_and(|at| trace.complaints[at].detail.contains(description))
     };
-    if diagnosis.diagnostics.first().is_some_and(quotes) {
+    if judgement.findings.first().is_some_and(quotes) {
         return;
     }
 
@@ -348,7 +347,7 @@ fn warn_of(exceptions: &[(usize, Exception)], trace: &Trace, diagnosis: &mut Dia
         0 => String::new(),
         count => format!(" {} also logged one.", report::text::plural(count, "other node")),
     };
-    let warning = diagnosis.warn(Finding::EXCEPTION, format!("n{node} logged an exception: {description}.{others}"));
+    let warning = judgement.warn(Diagnostic::EXCEPTION, format!("n{node} logged an exception: {description}.{others}"));
     if !is_expected {
         warning.wrong_results(format!("n{node} logged an exception"));
     }
@@ -409,7 +408,7 @@ fn run_in(
 /// With `--shrink`, searches for the fewest events that reproduce the failure.
 fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Result<(), String> {
     let Some(limit_s) = options.again.shrink else { return Ok(()) };
-    let Some(failure) = Failure::of(&tested.settings, &tested.diagnosis) else { return Ok(()) };
+    let Some(failure) = Failure::of(&tested.settings, &tested.judgement) else { return Ok(()) };
 
     let program = &tested.candidate.program;
     let make = |case: &Case| {
@@ -432,7 +431,7 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
         let done = run_in(&folder, bench, &program, false, None, &mut |_| Go::On);
         let (settings, history, trace) = done.map_err(failed)?;
         fs::remove_dir_all(&folder).map_err(failed)?;
-        Ok(failure.is_in(&judge::diagnose(&View::new(&settings, &history, &trace))))
+        Ok(failure.is_in(&judge::judge(&settings, &history, &trace)))
     };
 
     let first = Case::new(&tested.settings, recording::events(&tested.history, &tested.trace));
@@ -447,7 +446,7 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
     let recorded = shrink::for_nodes(&tested.candidate.recorded, &found.case.nodes);
     let smallest = test(options, bench, Candidate { program, recorded, ..tested.candidate.clone() }, stop)?;
     save(&smallest, &options.run, None)?;
-    print(&(text + &again + &failure.shown(&smallest.diagnosis) + &replay::hint("test", &smallest.folder)))
+    print(&(text + &again + &failure.shown(&smallest.judgement) + &replay::hint("test", &smallest.folder)))
 }
 
 /// Writes a run's results. The report has the verdict of the `challenge`, if there is one.

@@ -1,34 +1,28 @@
 //! What a checker has found, as data: a symptom, its evidence and its cause, which all concern one example. Reports
-//! render this data and never read its text. The public [`Finding`] is derived from it.
+//! render this data and never read its text.
 
 mod evidence;
 pub(crate) mod route;
 pub(crate) mod traffic;
 
-use crate::judgement::{Finding, Judgement, Validity};
+use serde::Serialize;
+use serde::ser::{SerializeMap as _, Serializer};
 
 pub(crate) use evidence::{Event, Evidence};
 
 /// The number of items that a finding lists.
 const MAX_LISTED: usize = 3;
 
-/// A judgement with the data behind it: `judgement.findings[i]` is derived from `diagnostics[i]`.
-#[derive(Clone, Debug)]
-pub(crate) struct Diagnosis {
-    pub judgement: Judgement,
-    pub diagnostics: Vec<Diagnostic>,
-}
-
-impl Diagnosis {
-    /// Adds a warning directly after the failures. It does not change the verdict.
-    pub(crate) fn warn(&mut self, checker: &'static str, symptom: String) -> &mut Diagnostic {
-        let is_failure = |found: &&Diagnostic| found.validity != Validity::Valid && !found.follows;
-        let at = self.diagnostics.iter().take_while(is_failure).count();
-
-        let warning = Diagnostic { checker, is_warning: true, ..Diagnostic::new(checker, Validity::Valid, symptom) };
-        self.judgement.findings.insert(at, warning.finding());
-        self.diagnostics.insert_mut(at, warning)
-    }
+/// Whether a run is valid. A greater value is worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Validity {
+    /// All checks passed.
+    Valid,
+    /// The run could not be judged, for example because no node started or nothing was acknowledged.
+    Unknown,
+    /// A required property was violated.
+    Invalid,
 }
 
 /// Whether Maelstrom fails a run for the same mistake.
@@ -54,30 +48,33 @@ pub(crate) struct Mistake {
     pub affects_results: bool,
 }
 
-/// One result of a checker. [`Finding`] documents the fields that the two share.
+/// One finding of a checker.
 #[derive(Clone, Debug)]
-pub(crate) struct Diagnostic {
+pub struct Diagnostic {
+    /// The checker's name, as `--ignore` accepts it, or `exception` for an exception in a node's log.
     pub checker: &'static str,
     /// Identifies the kind of mistake. Checkers that notice the same mistake use the same name.
-    pub rule: &'static str,
+    pub(crate) rule: &'static str,
+    /// The severity. `Valid` marks a warning or a remark.
     pub validity: Validity,
+    /// Whether the finding is shown prominently, although it leaves the run valid. Never set on a failure.
     pub is_warning: bool,
-    /// Whether this may be a mere consequence of a failed node or a flood.
+    /// Whether this may be a mere consequence of a failed node or a flood. Such findings do not affect the verdict.
     pub follows: bool,
-    pub maelstrom: Maelstrom,
+    pub(crate) maelstrom: Maelstrom,
     /// Whether no later event can undo the failure, so that a part of a run proves it.
-    pub is_irreversible: bool,
+    pub(crate) is_irreversible: bool,
     /// What went wrong, with at most one example.
-    pub symptom: String,
+    pub(crate) symptom: String,
     /// The symptom with further examples and remarks.
-    pub details: String,
+    pub(crate) details: String,
     /// A few words for the verdict line, if the node does not yet implement a request.
-    pub label: Option<String>,
+    pub(crate) label: Option<String>,
     /// Qualifies a pass. `None` for a habit of correct solutions, and for a failure that no pass can have.
-    pub mistake: Option<Mistake>,
-    pub evidence: Evidence,
+    pub(crate) mistake: Option<Mistake>,
+    pub(crate) evidence: Evidence,
     /// Continues "Likely cause: ", and ends with the remedy. `None` unless the evidence supports it.
-    pub cause: Option<String>,
+    pub(crate) cause: Option<String>,
 }
 
 /// The evidence of a mistake, and its cause if the evidence shows it.
@@ -123,6 +120,13 @@ impl Diagnostic {
     pub(crate) const SILENT_NODES: &str = "silent-nodes";
     /// The rule for a running node that no longer answers one kind of request.
     pub(crate) const HANGING_HANDLER: &str = "hanging-handler";
+
+    /// The `checker` of the warning that quotes an exception from a node's log.
+    pub(crate) const EXCEPTION: &str = "exception";
+    /// The `checker` that reports an overloaded machine.
+    pub(crate) const MACHINE: &str = "machine";
+    /// The `checker` that reports requests that never succeed.
+    pub(crate) const ACKNOWLEDGED: &str = "acknowledged";
 
     /// The judge fills in the checker.
     pub(crate) fn new(rule: &'static str, validity: Validity, symptom: String) -> Self {
@@ -175,7 +179,6 @@ impl Diagnostic {
 
     /// Marks a rule that is stricter than Maelstrom's version of the checker.
     pub(crate) fn lab_only(&mut self) -> &mut Self {
-        self.is_warning = self.validity != Validity::Valid;
         self.maelstrom = Maelstrom::Ignores;
         self
     }
@@ -197,12 +200,14 @@ impl Diagnostic {
         self.checker == other.checker && self.rule == other.rule && self.validity == other.validity
     }
 
-    pub(crate) fn only_warns(&self) -> bool {
-        self.is_warning && self.validity == Validity::Valid
+    /// Whether Maelstrom also fails a run for this, so that the finding decides a challenge.
+    #[must_use]
+    pub fn is_checked_by_maelstrom(&self) -> bool {
+        matches!(self.maelstrom, Maelstrom::Checks | Maelstrom::OftenMisses(_) | Maelstrom::AcceptsReply)
     }
 
     pub(crate) fn is_warning_with_cause(&self) -> bool {
-        self.only_warns() && self.cause.is_some()
+        self.is_warning && self.cause.is_some()
     }
 
     /// Whether the nodes' flood has spoiled the run, so that it decides the verdict.
@@ -230,31 +235,30 @@ impl Diagnostic {
 
     /// The symptom, the cause and the scope. A warning is printed without its messages, and so without its cause.
     pub(crate) fn scoped(&self) -> String {
-        let cause = if self.only_warns() { None } else { self.likely_cause() };
+        let cause = if self.is_warning { None } else { self.likely_cause() };
         [Some(&*self.symptom), cause.as_deref(), self.scope()].into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 
-    pub(crate) fn finding(&self) -> Finding {
-        let Self { checker, validity, is_warning, follows, .. } = *self;
-        let message =
-            self.likely_cause().map_or_else(|| self.details.clone(), |cause| format!("{} {cause}", self.details));
-        Finding { checker, validity, is_warning, follows, message }
+    /// The details and the likely cause: "3 values were lost: 17 (acknowledged by n3 at 4.21 s), …".
+    #[must_use]
+    pub fn message(&self) -> String {
+        self.likely_cause().map_or_else(|| self.details.clone(), |cause| format!("{} {cause}", self.details))
     }
 }
 
-/// A finding that a user of the library has written has no evidence.
-impl From<&Finding> for Diagnostic {
-    fn from(finding: &Finding) -> Self {
-        let Finding { checker, validity, is_warning, follows, .. } = *finding;
-        let maelstrom = if finding.is_checked_by_maelstrom() { Maelstrom::Checks } else { Maelstrom::Ignores };
-        let mut diagnostic =
-            Self { checker, is_warning, follows, maelstrom, ..Self::new(checker, validity, finding.message.clone()) };
-
-        // Nothing shows that such a finding is harmless.
-        if is_warning || validity != Validity::Valid {
-            diagnostic.wrong_results(format!("the checker `{checker}` has a finding"));
+/// The form in `results.json`.
+impl Serialize for Diagnostic {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(5 + usize::from(self.follows)))?;
+        map.serialize_entry("checker", self.checker)?;
+        map.serialize_entry("validity", &self.validity)?;
+        map.serialize_entry("is_warning", &self.is_warning)?;
+        map.serialize_entry("checked_by_maelstrom", &self.is_checked_by_maelstrom())?;
+        if self.follows {
+            map.serialize_entry("follows", &true)?;
         }
-        diagnostic
+        map.serialize_entry("message", &self.message())?;
+        map.end()
     }
 }
 

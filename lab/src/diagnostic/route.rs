@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Event, Evidence, Example};
 use crate::history::{Answer, Call, History, Op};
-use crate::judgement::Slow;
 use crate::settings::Micros;
 use crate::trace::{End, Trace};
 
@@ -156,8 +155,13 @@ impl<'a> Spread<'a> {
 
 /// Describes the route of a value to its last node. `None` if the route is unknown, or took less than `min_ms` and so
 /// does not explain the latency.
-pub(crate) fn slow_value(history: &History, trace: &Trace, slow: &Slow, min_ms: f64) -> Option<Example> {
-    let Slow { value, last_node, .. } = *slow;
+pub(crate) fn slow_value(
+    history: &History,
+    trace: &Trace,
+    value: i64,
+    last_node: usize,
+    min_ms: f64,
+) -> Option<Example> {
     let spread = Spread::of(history, trace, value)?;
     let hops = spread.hops(last_node);
     let total_ms = spread.reached.get(&last_node)?.at_us.saturating_sub(spread.add.invoked_us) / 1_000;

@@ -58,7 +58,7 @@ fn divergence_after_a_short_recovery_is_unknown() {
     run.read(0, 20_000, 20_001, &[7]);
     run.read(1, 20_000, 20_001, &[]);
     let hint = "could not be judged: after the last operation, nodes may need 4.0 s, and the recovery time was 2.5 s";
-    assert!(!run.findings("final-state")[0].message.contains("judged"));
+    assert!(!run.findings("final-state")[0].message().contains("judged"));
     assert_eq!(run.judge().validity, Validity::Invalid);
     run.trace.final_us = 12_500_000;
     run.finds("final-state", Validity::Unknown, &[hint, "--recovery 5 is enough"]);

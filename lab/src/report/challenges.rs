@@ -9,7 +9,7 @@ use super::limits::{Limit, limits};
 use super::text::{cut_at_word, printable, ratio, seconds};
 use super::{BUILT_IN, Report, Run, facts, passed};
 use crate::diagnostic::Diagnostic;
-use crate::judgement::{Finding, Validity};
+use crate::judgement::Validity;
 use crate::settings::{Consistency, MAELSTROM_RECOVERY_US, Micros, Planned, SECOND, Settings, Workload};
 
 pub(super) use failure::Failure;
@@ -82,13 +82,6 @@ pub(crate) const CHALLENGES: [Challenge; 16] = [
     Challenge { name: "6c", consistency: Some(Consistency::ReadCommitted), ..PARTITIONED_TXN },
 ];
 
-/// Returns one line for each challenge that the run matches, with its verdict by Maelstrom's rules and the challenge's
-/// limits, and one for each failed check that only the lab makes. Empty for other runs.
-#[must_use]
-pub fn challenges(run: &Run<'_>) -> String {
-    Report::of(run).challenges_with_reasons()
-}
-
 /// One line for each challenge that the run matches. They do not repeat the diagnostic that is `shown`.
 pub(super) fn results(report: &Report<'_>, shown: Option<&Diagnostic>) -> String {
     let matching = CHALLENGES.iter().filter(|challenge| challenge.matches(report.settings));
@@ -98,7 +91,8 @@ pub(super) fn results(report: &Report<'_>, shown: Option<&Diagnostic>) -> String
 }
 
 impl Report<'_> {
-    /// See [`challenges`].
+    /// Returns one line for each challenge that the run matches, with its verdict by Maelstrom's rules and the
+    /// challenge's limits, and one for each failed check that only the lab makes. Empty for other runs.
     pub(crate) fn challenges_with_reasons(&self) -> String {
         let lines = results(self, None);
         if lines.is_empty() { lines } else { lines + &Challenge::lab_only(self) }
@@ -184,8 +178,8 @@ impl Challenge {
         failed.map(|finding| Self::lab_only_line(finding) + "\n").collect()
     }
 
-    pub(crate) fn lab_only_line(finding: &Finding) -> String {
-        let text = printable(&cut_at_word(&finding.message, MAX_REASON_CHARS));
+    pub(crate) fn lab_only_line(finding: &Diagnostic) -> String {
+        let text = printable(&cut_at_word(&finding.details, MAX_REASON_CHARS));
         format!("Checked only by the lab ({}): {text}", finding.checker)
     }
 
@@ -282,16 +276,21 @@ mod tests {
         sample.settings.nodes = 5;
         sample.settings.latency_us = 0;
         sample.settings.rate = 10.0;
-        assert_eq!(challenges(&sample.run()), "Gossip Glomers 3b: passed\n");
+        assert_eq!(sample.report().challenges_with_reasons(), "Gossip Glomers 3b: passed\n");
 
         sample.settings.time_limit_us = 3 * SECOND;
-        assert!(challenges(&sample.run()).contains("3b: valid so far; the challenge requires --time-limit 20"));
+        assert!(
+            sample
+                .report()
+                .challenges_with_reasons()
+                .contains("3b: valid so far; the challenge requires --time-limit 20")
+        );
 
         sample.judgement.validity = Validity::Invalid;
-        assert!(challenges(&sample.run()).contains("3b: not passed"));
+        assert!(sample.report().challenges_with_reasons().contains("3b: not passed"));
 
         sample.settings.nodes = 4;
-        assert_eq!(challenges(&sample.run()), "");
+        assert_eq!(sample.report().challenges_with_reasons(), "");
     }
 
     #[test]
@@ -314,11 +313,11 @@ mod tests {
             sample.trace.schedule = split_at(0);
 
             let missing = "valid so far; the challenge requires --concurrency 2n --availability total";
-            assert_eq!(challenges(&sample.run()), format!("Gossip Glomers {name}: {missing}\n"));
+            assert_eq!(sample.report().challenges_with_reasons(), format!("Gossip Glomers {name}: {missing}\n"));
 
             sample.settings.concurrency = 2 * nodes;
             sample.settings.availability = Some(1.0);
-            assert_eq!(challenges(&sample.run()), format!("Gossip Glomers {name}: passed\n"));
+            assert_eq!(sample.report().challenges_with_reasons(), format!("Gossip Glomers {name}: passed\n"));
         }
     }
 
@@ -329,23 +328,23 @@ mod tests {
         sample.judgement.messages_per_op = 35.0;
 
         sample.trace.schedule = split_at(11);
-        assert!(challenges(&sample.run()).contains("valid so far; the longest split lasted only 9 s"));
+        assert!(sample.report().challenges_with_reasons().contains("valid so far; the longest split lasted only 9 s"));
 
         sample.trace.schedule = split_at(10);
         let passed = "Gossip Glomers 3d with partitions: passed\nGossip Glomers 3e with partitions: passed\n";
-        assert_eq!(challenges(&sample.run()), passed);
+        assert_eq!(sample.report().challenges_with_reasons(), passed);
 
         sample.judgement.validity = Validity::Invalid;
-        assert!(challenges(&sample.run()).contains("3d with partitions: not passed"));
+        assert!(sample.report().challenges_with_reasons().contains("3d with partitions: not passed"));
     }
 
     #[test]
     fn missed_limits_are_named() {
         let mut sample = testing::quiet_run();
-        assert_eq!(challenges(&sample.run()), "Gossip Glomers 3d: passed\nGossip Glomers 3e: passed\n");
+        assert_eq!(sample.report().challenges_with_reasons(), "Gossip Glomers 3d: passed\nGossip Glomers 3e: passed\n");
 
         sample.judgement.messages_per_op = 25.0;
-        let text = challenges(&sample.run());
+        let text = sample.report().challenges_with_reasons();
         assert!(text.contains("3d: passed") && text.contains("3e: not passed: 25.0 ≥ 20 msgs/op ✗"), "{text}");
     }
 
@@ -365,7 +364,7 @@ mod tests {
 
             let sample = Sample::judged(run);
             assert_eq!(sample.judgement.validity, Validity::Invalid);
-            challenges(&Run { tuning: None, ..sample.run() })
+            Report::new(Run { tuning: None, ..sample.run() }).challenges_with_reasons()
         };
 
         let text = verdict(&[7, 7], Violation::SecondReply);

@@ -10,7 +10,7 @@ use super::html::{Extras, Files};
 use super::{About, Report, Run, html, plot, spacetime};
 use crate::judgement::Judgement;
 use crate::settings::{Micros, Settings};
-use crate::trace::{Complaint, Death, FaultEvent, NetCounts, Trace};
+use crate::trace::{Complaint, Death, FaultEvent, NetCounts};
 
 const MAX_LINK_TARGETS: usize = 600;
 
@@ -45,18 +45,12 @@ struct Times {
     converged_us: Option<Micros>,
 }
 
-/// Writes `results.json`, `history.jsonl`, the plots, the spacetime diagram and `report.html` into an existing folder.
-///
-/// Plots without data are omitted. The output is deterministic.
-///
-/// # Errors
-/// A file cannot be written. Files already written remain.
-pub fn write_folder(folder: &Path, run: &Run<'_>, about: &About) -> io::Result<()> {
-    Report::of(run).write_folder(folder, about)
-}
-
 impl Report<'_> {
-    /// See [`write_folder`].
+    /// Writes `results.json`, `history.jsonl`, the plots, the spacetime diagram and `report.html` into an existing
+    /// folder. Plots without data are omitted. The output is deterministic.
+    ///
+    /// # Errors
+    /// A file cannot be written. Files already written remain.
     pub(crate) fn write_folder(&self, folder: &Path, about: &About) -> io::Result<()> {
         write_results(&folder.join("results.json"), self, about)?;
         write_history(&folder.join("history.jsonl"), self)?;
@@ -80,7 +74,8 @@ impl Report<'_> {
 
 /// The nodes and times that the page links to, so that the spacetime diagram can mark them.
 fn places(run: &Report<'_>) -> Vec<(usize, Micros)> {
-    let evidence = run.diagnostics.iter().flat_map(|diagnostic| diagnostic.evidence.places(run.history, run.trace));
+    let evidence =
+        run.judgement.findings.iter().flat_map(|diagnostic| diagnostic.evidence.places(run.history, run.trace));
     let slowest = run.judgement.slowest.iter().map(|slow| (slow.node, slow.acknowledged_us));
     let complaints = run.trace.complaints.iter().map(|complaint| (complaint.node, complaint.at_us));
     evidence.chain(slowest).chain(complaints).take(MAX_LINK_TARGETS).collect()
@@ -95,19 +90,6 @@ fn files(folder: &Path, nodes: usize) -> Files {
         has_messages: folder.join("messages.log").is_file(),
         has_bodies: folder.join("messages.tsv").is_file(),
     }
-}
-
-/// Writes all messages between nodes as comma-separated values.
-///
-/// # Errors
-/// The file cannot be written.
-pub fn write_messages(path: &Path, trace: &Trace) -> io::Result<()> {
-    let mut file = BufWriter::new(File::create(path)?);
-    writeln!(file, "sent_us,from,to,bytes")?;
-    for message in &trace.messages {
-        writeln!(file, "{},n{},n{},{}", message.sent_us, message.from, message.to, message.bytes)?;
-    }
-    file.flush()
 }
 
 fn write_results(path: &Path, run: &Run<'_>, about: &About) -> io::Result<()> {

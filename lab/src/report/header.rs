@@ -16,7 +16,7 @@ fn class(validity: Validity) -> &'static str {
 }
 
 pub(super) fn write_verdict(out: &mut String, report: &Report<'_>, lead: &Lead<'_>) {
-    let misses_limit = lead.subject.as_ref().is_some_and(|diagnostic| !diagnostic.only_warns());
+    let misses_limit = lead.subject.as_ref().is_some_and(|diagnostic| !diagnostic.is_warning);
     let is_qualified = lead.validity == Validity::Valid && (misses_limit || report.has_qualified_pass());
     let class = if is_qualified { "unsure" } else { class(lead.validity) };
     add(out, format_args!("<header class=\"verdict {class}\">\n<h1>{}</h1>\n", safe(&lead.verdict)));
@@ -28,7 +28,7 @@ pub(super) fn write_verdict(out: &mut String, report: &Report<'_>, lead: &Lead<'
     let matching =
         if report.challenge.is_none() { challenges::results(report, lead.subject.as_ref()) } else { String::new() };
     let context: Vec<String> =
-        lead.context.iter().map(|diagnostic| format!("Warning: {}", diagnostic.finding().message)).collect();
+        lead.context.iter().map(|diagnostic| format!("Warning: {}", diagnostic.message())).collect();
     let notes = lead.caveat.iter().chain(&context).map(String::as_str);
     for note in notes.chain(report.is_built_in.then_some(BUILT_IN)).chain(matching.lines()) {
         add(out, format_args!("<p>{}</p>\n", safe(note)));
@@ -67,7 +67,7 @@ pub(super) fn write_findings(out: &mut String, report: &Report<'_>, lead: &Lead<
             Validity::Invalid => ("wrong", "bad"),
         };
         let name = escape(diagnostic.checker);
-        let text = safe(&diagnostic.finding().message);
+        let text = safe(&diagnostic.message());
         let scope = diagnostic.scope().unwrap_or_default();
         let links = links(report, diagnostic, diagram);
         add(

@@ -56,7 +56,7 @@ pub(super) fn page(run: &Report<'_>, lead: &Lead<'_>, extras: &Extras<'_>) -> io
 
     let messages = sequence::section(run, lead.subject.as_ref());
     let has_failed =
-        lead.validity != Validity::Valid || lead.subject.as_ref().is_some_and(|diagnostic| !diagnostic.only_warns());
+        lead.validity != Validity::Valid || lead.subject.as_ref().is_some_and(|diagnostic| !diagnostic.is_warning);
     // A failure is followed by one diagram. A simulation has no log for the sequence diagram.
     let leads_with_spacetime = has_failed && messages.is_empty();
     if leads_with_spacetime {

@@ -1,24 +1,20 @@
 //! Selects what a report leads with: one verdict, and the one diagnostic that decides it.
 
-use std::borrow::Cow;
 use std::ops::Deref;
 
 use super::challenges::Failure;
 use super::text::plural;
 use super::{CHALLENGES, Challenge, Run, facts, limits, passed};
 use crate::diagnostic::{Diagnostic, Maelstrom};
-use crate::judge::diagnostics_of;
-use crate::judgement::{Finding, Validity};
+use crate::judgement::Validity;
 use crate::settings::Workload;
 
 /// Precedes the verdict on a challenge if the user gave no program.
 pub(crate) const BUILT_IN: &str = "The built-in node ran. To test your own, add --bin PROGRAM.";
 
-/// A run with the data behind its findings.
+/// A run with the circumstances that change its report.
 pub(crate) struct Report<'a> {
     run: Run<'a>,
-    /// One for each finding, in the same order.
-    pub diagnostics: Cow<'a, [Diagnostic]>,
     /// The challenge whose verdict replaces the lab's.
     pub challenge: Option<&'a Challenge>,
     pub is_built_in: bool,
@@ -56,13 +52,8 @@ struct Decision {
 }
 
 impl<'a> Report<'a> {
-    pub(crate) fn new(run: Run<'a>, diagnostics: impl Into<Cow<'a, [Diagnostic]>>) -> Self {
-        Self { run, diagnostics: diagnostics.into(), challenge: None, is_built_in: false }
-    }
-
-    /// For the public functions, which receive only the findings.
-    pub(super) fn of(run: &Run<'a>) -> Self {
-        Self::new(*run, diagnostics_of(run.settings, run.history, run.trace, &run.judgement.findings))
+    pub(crate) fn new(run: Run<'a>) -> Self {
+        Self { run, challenge: None, is_built_in: false }
     }
 
     /// Whether a diagnostic affects the lab's verdict.
@@ -73,7 +64,8 @@ impl<'a> Report<'a> {
     /// The failure that decides the lab's verdict: a flood, or preferably one that Maelstrom checks too.
     pub(crate) fn deciding(&self) -> Option<&Diagnostic> {
         let worst = self
-            .diagnostics
+            .judgement
+            .findings
             .iter()
             .filter(|diagnostic| self.counts(diagnostic) && diagnostic.validity == self.judgement.validity);
         worst
@@ -87,7 +79,7 @@ impl<'a> Report<'a> {
             None => self.decision_of_lab(),
         };
 
-        let mut others: Vec<&Diagnostic> = self.diagnostics.iter().collect();
+        let mut others: Vec<&Diagnostic> = self.judgement.findings.iter().collect();
         others.sort_by_key(|diagnostic| {
             (!self.counts(diagnostic), std::cmp::Reverse(diagnostic.validity), diagnostic.mistake.is_none())
         });
@@ -97,7 +89,8 @@ impl<'a> Report<'a> {
             others.remove(at);
         }
         let is_context = |diagnostic: &mut &Diagnostic| {
-            [Finding::EXCEPTION, Finding::MACHINE].contains(&diagnostic.checker) || diagnostic.is_warning_with_cause()
+            [Diagnostic::EXCEPTION, Diagnostic::MACHINE].contains(&diagnostic.checker)
+                || diagnostic.is_warning_with_cause()
         };
         let context = others.extract_if(.., is_context).collect();
 
@@ -138,7 +131,8 @@ impl<'a> Report<'a> {
 
     /// The first warning, preferably one that proves a mistake, and then one with a cause.
     fn main_warning(&self) -> Option<Diagnostic> {
-        let warnings = self.diagnostics.iter().filter(|diagnostic| self.counts(diagnostic) && diagnostic.only_warns());
+        let warnings =
+            self.judgement.findings.iter().filter(|diagnostic| self.counts(diagnostic) && diagnostic.is_warning);
         warnings.min_by_key(|diagnostic| (diagnostic.mistake.is_none(), diagnostic.cause.is_none())).cloned()
     }
 
@@ -175,7 +169,7 @@ impl<'a> Report<'a> {
         let is_ignored = |diagnostic: &&Diagnostic| {
             facts::ignored(self, diagnostic.checker) && diagnostic.validity != Validity::Valid
         };
-        let ignored = self.diagnostics.iter().filter(is_ignored).count();
+        let ignored = self.judgement.findings.iter().filter(is_ignored).count();
         if ignored > 0 {
             text += &format!(", except for {}", plural(ignored, "ignored finding"));
         }
@@ -189,7 +183,7 @@ impl<'a> Report<'a> {
         let workload = self.settings.workload;
         let is_in_maelstrom = [Workload::GSet, Workload::PnCounter].contains(&workload)
             || CHALLENGES.iter().any(|challenge| challenge.workload == workload);
-        let is_noticed = self.diagnostics.iter().any(|diagnostic| diagnostic.maelstrom == Maelstrom::Checks);
+        let is_noticed = self.judgement.findings.iter().any(|diagnostic| diagnostic.maelstrom == Maelstrom::Checks);
         if is_noticed || !is_in_maelstrom {
             return None;
         }

@@ -2,8 +2,9 @@
 
 use super::text::{grouped, ms, plural, ratio, seconds};
 use super::{Run, Tuning};
+use crate::diagnostic::Diagnostic;
 use crate::history::Call;
-use crate::judgement::{Finding, Validity};
+use crate::judgement::Validity;
 use crate::settings::{FaultKind, LatencyDist, SECOND, Workload};
 
 /// Gossip must send fewer messages per operation than this, with or without faults.
@@ -198,7 +199,7 @@ pub(super) fn maelstrom_failure(run: &Run<'_>) -> Option<MaelstromFailure> {
 
     // `is_checked_by_maelstrom` is false for warnings and remarks. The findings are sorted, so the first match is the
     // most important failure.
-    if let Some(at) = judgement.findings.iter().position(Finding::is_checked_by_maelstrom) {
+    if let Some(at) = judgement.findings.iter().position(Diagnostic::is_checked_by_maelstrom) {
         // A node that fails before it can be judged has not passed.
         let finding = &judgement.findings[at];
         let validity = if finding.follows { judgement.validity.max(finding.validity) } else { finding.validity };
@@ -221,7 +222,8 @@ pub(super) fn maelstrom_failure(run: &Run<'_>) -> Option<MaelstromFailure> {
 fn broadcast(run: &Run<'_>) -> Vec<Limit> {
     let is_valid = run.judgement.validity == Validity::Valid;
     let all_answer = run.history.unanswered_final_reads(|call| *call == Call::Read).is_empty();
-    let is_unavailable = |finding: &Finding| finding.checker == "availability" && finding.validity != Validity::Valid;
+    let is_unavailable =
+        |finding: &Diagnostic| finding.checker == "availability" && finding.validity != Validity::Valid;
     let is_available = !run.judgement.findings.iter().any(is_unavailable);
     let is_valid_for_challenge = all_answer && is_available && maelstrom_failure(run).is_none();
 

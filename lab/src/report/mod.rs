@@ -48,14 +48,12 @@ pub(crate) mod timeline;
 mod uptime;
 
 pub(crate) use brief::{brief, explanation};
-pub use challenges::challenges;
 pub(crate) use challenges::{CHALLENGES, Challenge};
 pub use compare::{compare, compare_page};
-pub use folder::{write_folder, write_messages};
 pub(crate) use lead::{BUILT_IN, Lead, Report};
 pub(crate) use limits::MESSAGES_PER_OP_LIMIT;
 pub(crate) use reservation::{Reservation, Severity, passed};
-pub use screen::{headline, screen};
+pub use screen::headline;
 pub use spacetime::Window;
 
 use rumormill_core::{Config, Strategy};

@@ -53,7 +53,8 @@ pub(crate) fn passed(reservation: Option<&Reservation>) -> String {
 impl Report<'_> {
     /// The most serious mistake in this run, if it passes. Of equally serious ones, the first is taken.
     pub(crate) fn reservation(&self) -> Option<Reservation> {
-        let mistakes = self.diagnostics.iter().filter(|diagnostic| self.counts(diagnostic)).filter_map(Reservation::of);
+        let mistakes =
+            self.judgement.findings.iter().filter(|diagnostic| self.counts(diagnostic)).filter_map(Reservation::of);
         mistakes.min_by_key(|reservation| std::cmp::Reverse(reservation.severity))
     }
 }
@@ -68,12 +69,13 @@ mod tests {
     }
 
     fn failure() -> Diagnostic {
-        Diagnostic { validity: Validity::Invalid, ..habit() }
+        Diagnostic { validity: Validity::Invalid, is_warning: false, ..habit() }
     }
 
     fn verdict(diagnostics: &[Diagnostic]) -> String {
-        let sample = testing::quiet_run();
-        passed(Report::new(sample.run(), diagnostics).reservation().as_ref())
+        let mut sample = testing::quiet_run();
+        sample.judgement.findings = diagnostics.to_vec();
+        passed(sample.report().reservation().as_ref())
     }
 
     #[test]

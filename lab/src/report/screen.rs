@@ -8,7 +8,7 @@ use super::limits::{Limit, Verdict, limits, maelstrom_failure};
 use super::text::{bytes, count, cut_at_sentence, ms, pack, percent, plural, printable, ratio, wrap_at_most};
 use super::{Lead, Report, Run, facts, sequence};
 use crate::diagnostic::Diagnostic;
-use crate::judgement::{Finding, OpCount, Quantiles, Validity};
+use crate::judgement::{OpCount, Quantiles, Validity};
 use crate::trace::Violation;
 
 /// The maximum number of findings below the verdict.
@@ -21,16 +21,10 @@ const MAX_HEADLINE_CHARS: usize = 160;
 /// The width of the label column.
 const LABEL_WIDTH: usize = 11;
 
-/// Renders the terminal summary of a run, at most `width` characters wide, in colour if `colour` is set.
-///
-/// The layout is designed for 60 columns or more. The minimum width is 40.
-#[must_use]
-pub fn screen(run: &Run<'_>, width: u16, colour: bool) -> String {
-    Report::of(run).screen(width, colour)
-}
-
 impl Report<'_> {
-    /// See [`screen`].
+    /// Renders the terminal summary of a run, at most `width` characters wide, in colour if `colour` is set.
+    ///
+    /// The layout is designed for 60 columns or more. The minimum width is 40.
     pub(crate) fn screen(&self, width: u16, colour: bool) -> String {
         let mut page = Page { width: usize::from(width.max(40)), colour, lines: Vec::new() };
         let lead = self.lead();
@@ -56,14 +50,15 @@ impl Report<'_> {
 pub fn headline(run: &Run<'_>) -> String {
     let judgement = run.judgement;
     let word = facts::word(judgement.validity);
-    let decides = |finding: &&Finding| finding.validity == judgement.validity && !facts::ignored(run, finding.checker);
+    let decides =
+        |finding: &&Diagnostic| finding.validity == judgement.validity && !facts::ignored(run, finding.checker);
     let worst = if judgement.validity == Validity::Valid { None } else { judgement.findings.iter().find(decides) };
-    let exception = judgement.findings.iter().find(|finding| finding.checker == Finding::EXCEPTION);
+    let exception = judgement.findings.iter().find(|finding| finding.checker == Diagnostic::EXCEPTION);
 
     let messages: Vec<String> = worst
         .into_iter()
         .chain(exception)
-        .map(|finding| printable(&cut_at_sentence(&finding.message, MAX_HEADLINE_CHARS)))
+        .map(|finding| printable(&cut_at_sentence(&finding.message(), MAX_HEADLINE_CHARS)))
         .collect();
     if messages.is_empty() { word.to_owned() } else { format!("{word}. {}", messages.join(" ")) }
 }
@@ -228,7 +223,7 @@ fn add_other_findings(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
     let widest = labels.iter().map(|label| label.text.chars().count()).max().unwrap_or(0).max(LABEL_WIDTH - 1);
     // These findings get no cause, because the screen does not show their messages.
     for (finding, Label { text, paint }) in others.iter().zip(labels) {
-        let max_lines = if finding.only_warns() { 4 } else { 2 };
+        let max_lines = if finding.is_warning { 4 } else { 2 };
         page.entry(&format!("{text:<widest$}"), paint, &printable(&finding.symptom), max_lines);
         page.scope(finding, widest + 1);
     }

@@ -1,12 +1,13 @@
 //! Test support: sample runs generated from a seed, and assertions about documents.
 
 use crate::check::figures::quantiles;
+use crate::diagnostic::Diagnostic;
 use crate::history::{Answer, Call, History, Op, Outcome, Phase};
-use crate::judgement::{Finding, Judgement, OpCount, SetFigures, Slow, Validity};
+use crate::judgement::{Judgement, OpCount, SetFigures, Slow, Validity};
 use crate::settings::{FaultKind, Micros, SECOND, Settings, Workload};
 use crate::trace::{Complaint, End, FaultChange, FaultEvent, NEVER, NetCounts, PeerMessage, Trace, Violation};
 
-use super::{CHALLENGES, Challenge, Run};
+use super::{CHALLENGES, Challenge, Report, Run};
 
 /// A run that owns its parts.
 #[derive(Clone, Debug)]
@@ -29,6 +30,10 @@ impl Sample {
             trace: &self.trace,
             judgement: &self.judgement,
         }
+    }
+
+    pub(super) fn report(&self) -> Report<'_> {
+        Report::new(self.run())
     }
 
     /// Judges a run that a test has built by hand.
@@ -141,16 +146,19 @@ pub(super) fn invalid_run() -> Sample {
 
     let checkers = ["set-full", "equal-reads", "protocol", "duplicates", "invented", "availability"];
     judgement.findings = (0..30)
-        .map(|i| Finding {
-            is_warning: false,
-            follows: false,
-            checker: checkers[i % checkers.len()],
-            validity: if i < 20 { Validity::Invalid } else { Validity::Valid },
-            message: match i % 3 {
+        .map(|i| {
+            let validity = if i < 20 { Validity::Invalid } else { Validity::Valid };
+            let symptom = match i % 3 {
                 0 => format!("{} values were lost: 17 (acknowledged by n3 at 4.21 s), 23 (acknowledged by n9 at 6.02 s), 31 (acknowledged by n12 at 6.40 s), …", 3 + i),
                 1 => format!("n{i} ended with other values than n0: it lacks 17, 23, 31 and has <script>alert('{i}')</script> & more"),
                 _ => format!("n{i} printed a line that is not a message: {{\"src\":\"n{i}\",\"dest\":\u{1b}[31m\"nowhere\""),
-            },
+            };
+            let checker = checkers[i % checkers.len()];
+            let mut finding = Diagnostic { checker, ..Diagnostic::new(checker, validity, symptom) };
+            if ["equal-reads", "duplicates", "invented"].contains(&checker) {
+                finding.lab_only();
+            }
+            finding
         })
         .collect();
     if let Some(set) = &mut judgement.set {

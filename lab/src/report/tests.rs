@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::plot::{Axis, Colour, Layer, Mark, Moment, Panel, Sheet};
 use super::testing::{self, Sample, assert_well_formed};
-use super::{About, compare, plot, screen, write_folder, write_messages};
+use super::{About, compare, plot};
 use crate::judgement::Validity;
 use crate::settings::Settings;
 use crate::trace::{FaultChange, FaultEvent};
@@ -47,7 +47,7 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 /// The files of a run's results folder, by name. `name` must be unique, because tests run in parallel.
 fn written(name: &str, sample: &Sample) -> BTreeMap<String, Vec<u8>> {
     let folder = Folder::new(name);
-    write_folder(&folder.0, &sample.run(), &About::default()).unwrap();
+    sample.report().write_folder(&folder.0, &About::default()).unwrap();
     files(&folder.0)
 }
 
@@ -57,7 +57,7 @@ fn page(name: &str, sample: &Sample) -> String {
 
 #[test]
 fn first_line_is_the_verdict_and_reason() {
-    let first = |sample: &Sample| screen(&sample.run(), 200, false).lines().next().unwrap().to_owned();
+    let first = |sample: &Sample| sample.report().screen(200, false).lines().next().unwrap().to_owned();
     assert!(first(&testing::quiet_run()).starts_with("VALID      all checks passed (protocol, set-full,"));
     assert!(first(&testing::invalid_run()).starts_with("INVALID    3 values were lost: 17 (acknowledged by n3"));
     assert!(first(&testing::empty_run()).starts_with("NOT JUDGED No operation was invoked"));
@@ -65,24 +65,24 @@ fn first_line_is_the_verdict_and_reason() {
 
 #[test]
 fn screen_counts_omitted_findings() {
-    assert!(screen(&testing::invalid_run().run(), 100, false).contains("… and 24 more, see report"));
+    assert!(testing::invalid_run().report().screen(100, false).contains("… and 24 more, see report"));
 }
 
 #[test]
 fn ignored_finding_is_not_the_reason() {
     let mut sample = testing::invalid_run();
     sample.settings.ignore = vec!["set-full".to_owned()];
-    let text = screen(&sample.run(), 300, false);
+    let text = sample.report().screen(300, false);
     assert!(text.starts_with("INVALID    n2 printed a line"), "{text}");
 
     sample.judgement.validity = Validity::Valid;
-    let text = screen(&sample.run(), 300, false);
+    let text = sample.report().screen(300, false);
     assert!(text.starts_with("VALID      all checks passed, except for 4 ignored findings"), "{text}");
 }
 
 #[test]
 fn screen_shows_the_statistics() {
-    let text = screen(&testing::faulty_run().run(), 100, false);
+    let text = testing::faulty_run().report().screen(100, false);
     for part in ["3.00 messages/op", "busiest node sent 52.0 %", "3 partitions (11.50 s)", "1 kill (1.80 s)", "0 lost"]
     {
         assert!(text.contains(part), "{part} is missing in\n{text}");
@@ -94,7 +94,7 @@ fn screen_shows_the_statistics() {
 fn screen_respects_its_width_and_height() {
     for (name, sample) in samples() {
         for width in [60, 80, 100, 140] {
-            let text = screen(&sample.run(), width, false);
+            let text = sample.report().screen(width, false);
             let side = compare(&[vec![sample.run()], vec![sample.run()]], width, false);
 
             for line in text.lines().chain(side.lines()) {
@@ -108,9 +108,9 @@ fn screen_respects_its_width_and_height() {
 #[test]
 fn colour_is_opt_in_and_node_escapes_are_removed() {
     let sample = testing::invalid_run();
-    assert!(!screen(&sample.run(), 100, false).contains('\x1b'));
+    assert!(!sample.report().screen(100, false).contains('\x1b'));
 
-    let colourful = screen(&sample.run(), 100, true);
+    let colourful = sample.report().screen(100, true);
     assert!(colourful.starts_with("\x1b[1;31mINVALID\x1b[0m"));
     assert!(!colourful.contains("\x1b[31m\"nowhere"));
 }
@@ -226,19 +226,6 @@ fn results_and_history_can_be_read_back() {
 }
 
 #[test]
-fn messages_are_written_one_per_line() {
-    let folder = Folder::new("messages");
-    let sample = testing::quiet_run();
-    let path = folder.0.join("messages.csv");
-
-    write_messages(&path, &sample.trace).unwrap();
-
-    let text = fs::read_to_string(path).unwrap();
-    assert_eq!(text.lines().next(), Some("sent_us,from,to,bytes"));
-    assert_eq!(text.lines().count(), 1 + sample.trace.messages.len());
-}
-
-#[test]
 #[ignore = "slow; the gate runs it"]
 fn long_run_is_sampled_and_says_so() {
     let page = page("long", &testing::long_run(100_000));
@@ -284,7 +271,7 @@ fn extreme_statistics_do_not_panic() {
     sample.trace.end_us = 0;
 
     assert_well_formed(&page("hostile", &sample));
-    assert!(!screen(&sample.run(), 0, true).is_empty());
+    assert!(!sample.report().screen(0, true).is_empty());
     assert!(!plot::sheets(&sample.run()).is_empty());
 }
 
@@ -348,7 +335,7 @@ fn page_links_only_to_existing_files() {
     fs::write(folder.0.join("nodes/n4.log"), "").unwrap();
     fs::write(folder.0.join("messages.log"), "").unwrap();
 
-    write_folder(&folder.0, &testing::faulty_run().run(), &About::default()).unwrap();
+    testing::faulty_run().report().write_folder(&folder.0, &About::default()).unwrap();
     let page = fs::read_to_string(folder.0.join("report.html")).unwrap();
 
     for there in ["nodes/n3.log", "messages.log", "history.jsonl", "results.json"] {
@@ -369,7 +356,7 @@ fn page_shows_date_version_and_command() {
     let about = About { date: "2025-11-21 03:15 UTC".to_owned(), ..About::default() };
     let sample = testing::quiet_run();
 
-    write_folder(&folder.0, &sample.run(), &about).unwrap();
+    sample.report().write_folder(&folder.0, &about).unwrap();
     let page = fs::read_to_string(folder.0.join("report.html")).unwrap();
 
     assert!(page.contains(&format!("2025-11-21 03:15 UTC, rumormill-lab {}", env!("CARGO_PKG_VERSION"))));
@@ -414,7 +401,7 @@ fn a_latency_without_a_value_is_omitted() {
     set.stable_latency_ms.count = 0;
     sample.judgement.catch_up_ms.push(f64::INFINITY);
 
-    let text = page("never", &sample) + &screen(&sample.run(), 100, false);
+    let text = page("never", &sample) + &sample.report().screen(100, false);
 
     for part in ["at most never", ">never<", "worst never", "latency of values", "<tbody>\n</tbody>"] {
         assert!(!text.contains(part), "{part}");
@@ -429,7 +416,7 @@ fn a_missed_limit_has_no_green_header() {
 
     // As a run of the challenge, it has failed.
     let folder = Folder::new("missed");
-    let mut report = super::Report::of(&sample.run());
+    let mut report = sample.report();
     report.challenge = Some(testing::challenge("3d"));
     report.write_folder(&folder.0, &About::default()).unwrap();
     let page = fs::read_to_string(folder.0.join("report.html")).unwrap();

@@ -1,35 +1,32 @@
 //! Identifies a run's failure, in order to decide whether another run fails in the same way.
 
-use crate::diagnostic::{Diagnosis, Diagnostic};
-use crate::judgement::{Finding, Validity};
+use crate::diagnostic::Diagnostic;
+use crate::judgement::{Judgement, Validity};
 use crate::settings::Settings;
 
 pub(crate) struct Failure<'a>(&'a Diagnostic);
 
 impl<'a> Failure<'a> {
     /// The worst failure of a run. `None` if the run is valid.
-    pub(crate) fn of(settings: &Settings, run: &'a Diagnosis) -> Option<Self> {
+    pub(crate) fn of(settings: &Settings, run: &'a Judgement) -> Option<Self> {
         let counts = |diagnostic: &&Diagnostic| {
-            diagnostic.validity == run.judgement.validity
-                && !settings.ignore.iter().any(|name| name == diagnostic.checker)
+            diagnostic.validity == run.validity && !settings.ignore.iter().any(|name| name == diagnostic.checker)
         };
-        run.diagnostics.iter().find(counts).filter(|diagnostic| diagnostic.validity != Validity::Valid).map(Self)
+        run.findings.iter().find(counts).filter(|diagnostic| diagnostic.validity != Validity::Valid).map(Self)
     }
 
     /// Whether another run breaks the same rule, and nothing worse. A run in which nothing was acknowledged does not
     /// count, because it fails for other reasons.
-    pub(crate) fn is_in(&self, run: &Diagnosis) -> bool {
-        let is_empty = |diagnostic: &Diagnostic| diagnostic.checker == Finding::ACKNOWLEDGED;
-        run.judgement.validity == self.0.validity
-            && (is_empty(self.0) || !run.diagnostics.iter().any(is_empty))
-            && run.diagnostics.iter().any(|diagnostic| diagnostic.is_like(self.0))
+    pub(crate) fn is_in(&self, run: &Judgement) -> bool {
+        let is_empty = |diagnostic: &Diagnostic| diagnostic.checker == Diagnostic::ACKNOWLEDGED;
+        run.validity == self.0.validity
+            && (is_empty(self.0) || !run.findings.iter().any(is_empty))
+            && run.findings.iter().any(|diagnostic| diagnostic.is_like(self.0))
     }
 
     /// Formats the matching finding of another run as one line.
-    pub(crate) fn shown(&self, run: &Diagnosis) -> String {
-        let diagnostic = run.diagnostics.iter().find(|diagnostic| diagnostic.is_like(self.0));
-        diagnostic.map_or_else(String::new, |diagnostic| {
-            format!("{}: {}\n", diagnostic.checker, diagnostic.finding().message)
-        })
+    pub(crate) fn shown(&self, run: &Judgement) -> String {
+        let diagnostic = run.findings.iter().find(|diagnostic| diagnostic.is_like(self.0));
+        diagnostic.map_or_else(String::new, |diagnostic| format!("{}: {}\n", diagnostic.checker, diagnostic.message()))
     }
 }

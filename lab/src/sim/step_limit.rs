@@ -74,7 +74,7 @@ mod tests {
 
         let judgement = judge(&done.settings, &done.history, &done.trace);
         assert_eq!(judgement.validity, Validity::Invalid, "{:#?}", judgement.findings);
-        assert!(judgement.findings[0].message.contains("steps in one virtual second"), "{:#?}", judgement.findings);
+        assert!(judgement.findings[0].message().contains("steps in one virtual second"), "{:#?}", judgement.findings);
         assert!(done.trace.end_us < SECOND);
     }
 }

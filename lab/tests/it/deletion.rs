@@ -34,7 +34,7 @@ fn findings(schedule: &str, keys: usize, feature_level: u8, strategy: Strategy) 
 
     let findings = judge::judge(&done.settings, &done.history, &done.trace).findings;
     let failed = findings.iter().filter(|finding| finding.validity != Validity::Valid);
-    failed.map(|finding| [finding.checker, ": ", &finding.message, "\n"].concat()).collect()
+    failed.map(|finding| [finding.checker, ": ", &finding.message(), "\n"].concat()).collect()
 }
 
 #[test]

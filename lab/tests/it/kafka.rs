@@ -62,7 +62,7 @@ fn each_defect_is_detected_in_simulation() {
     for defect in Defect::value_variants() {
         let Some(name) = anomaly(*defect) else { continue };
         let judgement = simulated(2, 2, *defect, Vec::new());
-        let is_reported = judgement.findings.iter().any(|found| found.message.starts_with(&format!("{name}, ")));
+        let is_reported = judgement.findings.iter().any(|found| found.message().starts_with(&format!("{name}, ")));
         assert!(is_reported && judgement.validity == Validity::Invalid, "{defect:?}: {:#?}", judgement.findings);
     }
 }

@@ -12,8 +12,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("settings", &[]),
     ("trace", &["settings"]),
     ("history", &["settings"]),
-    ("judgement", &["settings"]),
-    ("diagnostic", &["settings", "history", "trace", "judgement"]),
+    ("diagnostic", &["settings", "history", "trace"]),
+    ("judgement", &["settings", "diagnostic"]),
     ("net", &["settings", "trace"]),
     ("fault", &["settings"]),
     ("explore", &[]),
@@ -26,7 +26,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("process", &["settings", "history", "trace", "bench", "samples"]),
     ("sim", &["settings", "history", "trace", "recording", "bench", "workload"]),
     ("shrink", &["settings", "judgement", "diagnostic", "fault", "recording"]),
-    ("report", &["settings", "history", "trace", "judgement", "diagnostic", "judge"]),
+    ("report", &["settings", "history", "trace", "judgement", "diagnostic"]),
     (
         "studies",
         &[

@@ -138,7 +138,7 @@ fn judge_without_repeated_incarnations(done: &Simulated) -> Vec<Diagnostic> {
     for op in unreliable_results {
         history.ops[op].outcome = Outcome::Info { why: "a repeated incarnation".to_owned() };
     }
-    judge::diagnose(&View::new(&done.settings, &history, &trace)).diagnostics
+    judge::judge(&done.settings, &history, &trace).findings
 }
 
 /// The key that an operation may have written or deleted.
@@ -181,9 +181,9 @@ mod tests {
     #[track_caller]
     fn is_excused(run: Run) -> bool {
         let done = Simulated { settings: run.settings, history: run.history, trace: run.trace, steps: 0 };
-        let diagnosis = judge::diagnose(&View::new(&done.settings, &done.history, &done.trace));
-        assert_eq!(diagnosis.judgement.validity, Validity::Invalid);
-        explain_all(&done, &diagnosis.diagnostics)
+        let judgement = judge::judge(&done.settings, &done.history, &done.trace);
+        assert_eq!(judgement.validity, Validity::Invalid);
+        explain_all(&done, &judgement.findings)
     }
 
     /// A run in which the only node that knew both n0 and n1 has died, so that they have never met.

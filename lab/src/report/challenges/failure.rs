@@ -11,7 +11,7 @@ use super::{Challenge, MAX_REASON_CHARS};
 use crate::diagnostic::route::slow_value;
 use crate::diagnostic::traffic::too_many;
 use crate::diagnostic::{Diagnostic, Evidence, Example};
-use crate::judgement::{Finding, Validity};
+use crate::judgement::Validity;
 use crate::settings::Micros;
 use crate::trace::Violation;
 
@@ -22,7 +22,7 @@ impl Challenge {
     /// Applies the rules of the challenge in order. The first that the run breaks decides; `None` if it breaks none.
     pub(crate) fn failure(&self, run: &Report<'_>) -> Option<Failure> {
         // 1. The nodes do not flood each other. A flood overloads any machine, so nothing excuses it.
-        if let Some(flood) = run.diagnostics.iter().find(|diagnostic| diagnostic.is_harmful_flood()) {
+        if let Some(flood) = run.judgement.findings.iter().find(|diagnostic| diagnostic.is_harmful_flood()) {
             return Some(Failure { reason: flood.symptom.clone(), ..Failure::invalid(flood.clone()) });
         }
 
@@ -55,8 +55,8 @@ impl Challenge {
 
     /// Turns a failure into "not judged" if the machine was overloaded, and that alone can explain it.
     fn allow_for_overload(&self, run: &Report<'_>, mut failure: Failure) -> Failure {
-        let is_overloaded =
-            failure.is_overloaded || run.diagnostics.iter().any(|diagnostic| diagnostic.checker == Finding::MACHINE);
+        let is_overloaded = failure.is_overloaded
+            || run.judgement.findings.iter().any(|diagnostic| diagnostic.checker == Diagnostic::MACHINE);
         if is_overloaded && self.can_blame_machine(run) {
             failure.validity = Validity::Unknown;
             failure.diagnostic.cause = None;
@@ -69,12 +69,12 @@ impl Challenge {
     /// Whether a slow machine alone can explain a failed run.
     pub(crate) fn can_blame_machine(&self, run: &Report<'_>) -> bool {
         let Run { judgement, history, trace, settings, .. } = **run;
-        if run.diagnostics.iter().any(Diagnostic::is_fatal) {
+        if run.judgement.findings.iter().any(Diagnostic::is_fatal) {
             return false;
         }
 
         // A flood or a forwarding loop overloads any machine.
-        if run.diagnostics.iter().any(|diagnostic| diagnostic.rule == Diagnostic::FLOOD)
+        if run.judgement.findings.iter().any(|diagnostic| diagnostic.rule == Diagnostic::FLOOD)
             || trace.forwarding_loop().is_some()
         {
             return false;
@@ -119,7 +119,7 @@ impl Challenge {
 /// latter is `Unknown`.
 fn hanging_nodes<'a>(run: &'a Report<'_>) -> Option<&'a Diagnostic> {
     let find = |rule, at_least| {
-        run.diagnostics.iter().find(|diagnostic| diagnostic.rule == rule && diagnostic.validity >= at_least)
+        run.judgement.findings.iter().find(|diagnostic| diagnostic.rule == rule && diagnostic.validity >= at_least)
     };
     find(Diagnostic::SILENT_NODES, Validity::Invalid).or_else(|| find(Diagnostic::HANGING_HANDLER, Validity::Unknown))
 }
@@ -132,7 +132,8 @@ fn find_example(run: &Run<'_>, limit: &Limit) -> Option<Example> {
     }
 
     let bound_ms = limit.missed_parts().filter_map(Part::latency).map(|latency| latency.bound_ms).reduce(f64::max)?;
-    slow_value(run.history, run.trace, run.judgement.slowest.first()?, bound_ms)
+    let slowest = run.judgement.slowest.first()?;
+    slow_value(run.history, run.trace, slowest.value, slowest.last_node, bound_ms)
 }
 
 /// Why a run has not passed a challenge.
@@ -153,7 +154,7 @@ impl Failure {
 
     fn by_maelstrom(run: &Report<'_>, MaelstromFailure { validity, broken }: MaelstromFailure) -> Self {
         let diagnostic = match broken {
-            Broken::Finding(at) => run.diagnostics[at].clone(),
+            Broken::Finding(at) => run.judgement.findings[at].clone(),
             Broken::Incomplete => Diagnostic::new("incomplete", validity, "The run is incomplete.".to_owned()),
             Broken::Echo(count) => Diagnostic {
                 evidence: Evidence::default().ops(run.history.ops.iter().position(|op| op.answer().is_none())),
@@ -187,7 +188,7 @@ mod tests {
 
     /// The failure of a run in challenge 3d, which allows 30 messages per operation and a latency of 600 ms.
     fn failure_in_3d(sample: &Sample) -> Failure {
-        challenge("3d").failure(&Report::of(&sample.run())).unwrap()
+        challenge("3d").failure(&sample.report()).unwrap()
     }
 
     fn set_max_latency(sample: &mut Sample, max_ms: f64) {
@@ -202,13 +203,7 @@ mod tests {
 
         // The machine was overloaded, but the clients kept their rate.
         sample.judgement.passed.push("throughput");
-        sample.judgement.findings.push(Finding {
-            checker: Finding::MACHINE,
-            validity: Validity::Valid,
-            is_warning: true,
-            follows: false,
-            message: String::new(),
-        });
+        sample.judgement.warn(Diagnostic::MACHINE, String::new());
         assert_eq!(failure_in_3d(&sample).validity, Validity::Unknown);
 
         sample.judgement.messages_per_op = 50.0;
@@ -295,7 +290,7 @@ mod tests {
     /// The verdict of a challenge, and the text above it.
     fn screen(id: &str, run: Run) -> (Validity, String) {
         let sample = Sample::judged(run);
-        let mut report = Report::of(&sample.run());
+        let mut report = sample.report();
         report.challenge = Some(challenge(id));
 
         let lead = report.lead();

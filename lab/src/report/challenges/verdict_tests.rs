@@ -105,7 +105,7 @@ fn each_kind_of_node_gets_its_verdict() {
             let mut run = run_of(kind);
             run.trace.lateness.worst_us = stall_us;
 
-            let text = challenges(&Sample::judged(run).run());
+            let text = Sample::judged(run).report().challenges_with_reasons();
             let line = text.lines().next().unwrap();
             let is_right = line.starts_with(&format!("Gossip Glomers 3d: {verdict}")) && line.contains(reason);
             assert!(is_right, "{kind:?}, stalled for {stall_us} µs: {text}");
@@ -129,6 +129,6 @@ fn a_hanging_log_fails_although_its_peer_returns_every_message() {
     run.ok(0, FINAL_MS, FINAL_MS + 1, poll.clone(), Answer::Messages(vec![(3, vec![(0, 7)])]));
     run.info(1, FINAL_MS, poll);
 
-    let text = challenges(&Sample::judged(run).run());
+    let text = Sample::judged(run).report().challenges_with_reasons();
     assert!(text.contains("5b: not passed: 1 node answered no final read"), "{text}");
 }

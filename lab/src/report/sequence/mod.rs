@@ -194,13 +194,17 @@ fn opening(run: &Run<'_>, subject: Option<&Diagnostic>) -> (String, Evidence) {
     if let Some(subject) = subject.filter(|subject| shows_evidence(subject)) {
         return (String::new(), subject.evidence.clone());
     }
-    let route = run.judgement.slowest.first().and_then(|slow| slow_value(run.history, run.trace, slow, 0.0));
+    let route = run
+        .judgement
+        .slowest
+        .first()
+        .and_then(|slow| slow_value(run.history, run.trace, slow.value, slow.last_node, 0.0));
     route.map(|route| (route.text, route.evidence)).unwrap_or_default()
 }
 
 /// A warning needs its messages only to support a cause.
 fn shows_evidence(subject: &Diagnostic) -> bool {
-    !subject.only_warns() || subject.cause.is_some()
+    !subject.is_warning || subject.cause.is_some()
 }
 
 /// The evidence of a failure, under a heading, in lines of at most `width` characters.
@@ -208,7 +212,7 @@ pub(crate) fn behind_failure(run: &Run<'_>, subject: Option<&Diagnostic>, width:
     let Some(subject) = subject.filter(|subject| shows_evidence(subject)) else { return Vec::new() };
     let mut lines = terminal(run, &with_first_timeout(run, subject), width, MAX_TERMINAL_LINES);
     if !lines.is_empty() {
-        let what = if subject.only_warns() { "warning" } else { "failure" };
+        let what = if subject.is_warning { "warning" } else { "failure" };
         lines.splice(0..0, [String::new(), format!("The messages behind the {what}:")]);
     }
     lines

@@ -5,8 +5,9 @@ use clap::Parser as _;
 use rumormill::options::Options;
 use rumormill_core::Config;
 
+use crate::diagnostic::Diagnostic;
 use crate::judge::judge;
-use crate::judgement::{Finding, Judgement};
+use crate::judgement::Judgement;
 use crate::report::MESSAGES_PER_OP_LIMIT;
 use crate::report::text::ratio;
 use crate::settings::Settings;
@@ -82,6 +83,6 @@ fn simulate(settings: &Settings, options: &'static str) -> Option<Trial> {
     let settings = Settings { falls_silent: false, ..settings.clone() };
     let done = sim::run(settings, &Program { config, ..Program::default() }).ok()?;
     let judgement = judge(&done.settings, &done.history, &done.trace);
-    let is_valid = !judgement.findings.iter().any(Finding::is_checked_by_maelstrom);
+    let is_valid = !judgement.findings.iter().any(Diagnostic::is_checked_by_maelstrom);
     is_valid.then(|| Trial { options, cost: Cost::of(&judgement) })
 }

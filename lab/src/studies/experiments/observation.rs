@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use crate::bench::{Bench, Probe, Sample};
 use crate::check::NOT_SUPPORTED;
 use crate::check::view::View;
-use crate::diagnostic::{Diagnosis, Diagnostic};
+use crate::diagnostic::Diagnostic;
 use crate::history::History;
-use crate::judge::diagnose;
+use crate::judge::judge_view;
 use crate::judgement::{Judgement, Validity};
 use crate::report::Run;
 use crate::report::text::printable;
@@ -39,7 +39,6 @@ pub(super) struct Observation {
     pub history: History,
     pub trace: Trace,
     pub judgement: Judgement,
-    diagnostics: Vec<Diagnostic>,
     samples: Vec<Sample>,
 }
 
@@ -220,8 +219,8 @@ impl Observation {
 
         let mut view = View::new(&settings, &history, &trace);
         view.has_recovery_option = false;
-        let Diagnosis { judgement, diagnostics } = diagnose(&view);
-        let run = Self { settings, history, trace, judgement, diagnostics, samples: samples.try_iter().collect() };
+        let judgement = judge_view(&view);
+        let run = Self { settings, history, trace, judgement, samples: samples.try_iter().collect() };
 
         let has_started = run.trace.main_until_us != 0;
         if !has_started && let Some(mistake) = run.mistake() {
@@ -283,12 +282,12 @@ impl Observation {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.findings().filter(|finding| finding.only_warns()).map(Diagnostic::scoped).collect()
+        self.findings().filter(|finding| finding.is_warning).map(Diagnostic::scoped).collect()
     }
 
     fn findings(&self) -> impl Iterator<Item = &Diagnostic> {
         let is_ignored = |finding: &Diagnostic| self.settings.ignore.iter().any(|name| name == finding.checker);
-        self.diagnostics.iter().filter(move |finding| !finding.follows && !is_ignored(finding))
+        self.judgement.findings.iter().filter(move |finding| !finding.follows && !is_ignored(finding))
     }
 
     pub(super) fn run(&self) -> Run<'_> {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Cell, Condition};
+use crate::diagnostic::Diagnostic;
 use crate::history::{Answer, Call, History, Outcome, Phase};
 use crate::judgement::{Quantiles, Validity};
 use crate::report::{MESSAGES_PER_OP_LIMIT, Run};
@@ -49,13 +50,8 @@ impl Figures {
         Self {
             seed: done.settings.seed,
             valid,
-            reason: worst.map(|finding| format!("{}: {}", finding.checker, finding.message)),
-            warnings: judgement
-                .findings
-                .iter()
-                .filter(|finding| finding.only_warns())
-                .map(|finding| finding.message.clone())
-                .collect(),
+            reason: worst.map(|finding| format!("{}: {}", finding.checker, finding.message())),
+            warnings: judgement.findings.iter().filter(|finding| finding.is_warning).map(Diagnostic::message).collect(),
             messages_per_broadcast: judgement.messages_per_broadcast(),
             messages_per_op: judgement.messages_per_op,
             bytes_per_op: judgement.bytes_per_op,

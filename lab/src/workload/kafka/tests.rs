@@ -41,7 +41,7 @@ fn run(steps: &[&str]) -> Run {
 /// The names of the anomalies of a run that make it invalid.
 fn names(run: &Run) -> Vec<String> {
     let invalid = run.findings("kafka").into_iter().filter(|finding| finding.validity == Validity::Invalid);
-    invalid.map(|finding| finding.message.split([',', ':']).next().unwrap_or_default().to_owned()).collect()
+    invalid.map(|finding| finding.message().split([',', ':']).next().unwrap_or_default().to_owned()).collect()
 }
 
 #[track_caller]
@@ -101,7 +101,7 @@ fn checks_beyond_maelstrom_only_warn() {
     let judgement = run.judge();
     assert_eq!(judgement.validity, Validity::Valid, "{:#?}", judgement.findings);
     for words in ["omitted a key that had been committed", "was never committed", "empty list"] {
-        assert!(judgement.findings.iter().any(|found| found.is_warning && found.message.contains(words)), "{words}");
+        assert!(judgement.findings.iter().any(|found| found.is_warning && found.message().contains(words)), "{words}");
     }
 }
 
@@ -113,7 +113,7 @@ fn order_between_clients_only_warns() {
     run.history.ops[op].client = 7;
     run.ok(0, 600, 601, Call::Poll(vec![(3, 0)]), Answer::Messages(vec![(3, vec![(0, 2), (1, 1)])]));
     assert_eq!(names(&run), [""; 0]);
-    assert!(run.findings("kafka").iter().any(|found| found.message.contains("lower offset")));
+    assert!(run.findings("kafka").iter().any(|found| found.message().contains("lower offset")));
 }
 
 #[test]
@@ -123,13 +123,16 @@ fn a_poll_whose_commit_is_rejected_has_read_nothing() {
     assert_eq!(names(&run), ["unseen"]);
     run.ok(0, 600, 601, Call::Poll(vec![(3, 2)]), Answer::Messages(vec![(3, vec![(2, 3)])]));
     assert_eq!(names(&run), ["lost-write", "poll-skip"]);
-    assert!(run.findings("kafka").iter().any(|found| found.message.contains("`commit_offsets` was rejected")));
+    assert!(run.findings("kafka").iter().any(|found| found.message().contains("`commit_offsets` was rejected")));
 }
 
 #[test]
 fn swapped_pairs_are_named_as_the_cause() {
     let is_named = |poll| {
-        run(&["S a3", "S b4", poll]).findings("kafka").iter().any(|found| found.message.contains("returned as [1, 3]"))
+        run(&["S a3", "S b4", poll])
+            .findings("kafka")
+            .iter()
+            .any(|found| found.message().contains("returned as [1, 3]"))
     };
     assert!(is_named("P c1 d2") && !is_named("P b4"));
 }

@@ -497,7 +497,7 @@ mod tests {
         assert!(
             findings
                 .iter()
-                .any(|f| f.message.contains("6 with timestamp 16") && f.message.contains("it has timestamp 15"))
+                .any(|f| f.message().contains("6 with timestamp 16") && f.message().contains("it has timestamp 15"))
         );
     }
 

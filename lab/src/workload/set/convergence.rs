@@ -168,7 +168,7 @@ fn report_slow(view: &View<'_>, slowest: &[Slow], found: &mut Found) {
     let failure =
         found.lab_only("slow-values", symptom).wrong_results(format!("values took longer than {limit_ms} ms"));
 
-    if let Some(route) = slow_value(view.history, view.trace, first, limit_ms) {
+    if let Some(route) = slow_value(view.history, view.trace, first.value, first.last_node, limit_ms) {
         failure.evidence = route.evidence;
         failure.cause = route.cause;
     }
@@ -291,7 +291,7 @@ mod tests {
             and never requested";
         run.finds("convergence", Validity::Unknown, &[expected]);
         run.message(1_300, 1);
-        assert!(!run.findings("convergence")[0].message.contains("never requested"));
+        assert!(!run.findings("convergence")[0].message().contains("never requested"));
     }
 
     #[test]

@@ -174,7 +174,7 @@ fn no_stable_value_is_unknown() {
     let mut run = seven();
     run.read(0, 105, 108, &[]);
     assert_eq!(run.judge().validity, Validity::Unknown);
-    assert!(run.findings("set-full").iter().any(|finding| finding.message.contains("More reads are needed")));
+    assert!(run.findings("set-full").iter().any(|finding| finding.message().contains("More reads are needed")));
 }
 
 #[test]
