@@ -207,8 +207,41 @@ pub enum Outcome {
     /// The operation may have taken effect: it timed out, or got a malformed reply or an indefinite error.
     Info {
         /// Why the outcome is unknown.
-        why: String,
+        why: Doubt,
     },
+}
+
+/// Why the outcome of an operation is unknown. In JSON, it is its description.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    /// The operation has not completed.
+    InFlight,
+    /// Maelstrom's client accepts the reply, but the lab cannot judge it unless it meets this requirement.
+    LabRequires(&'static str),
+    /// A timeout, a malformed reply or an indefinite error, described for the user.
+    Other(String),
+}
+
+impl From<&str> for Doubt {
+    fn from(description: &str) -> Self {
+        Self::Other(description.to_owned())
+    }
+}
+
+impl std::fmt::Display for Doubt {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::InFlight => f.write_str("still in flight when the run ended"),
+            Self::LabRequires(requirement) => write!(f, "only the lab requires {requirement}"),
+            Self::Other(description) => f.write_str(description),
+        }
+    }
+}
+
+impl Serialize for Doubt {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
 }
 
 /// The phase of the run in which an operation was invoked.
@@ -247,11 +280,8 @@ pub struct Op {
 }
 
 impl Op {
-    /// The reason for the unknown outcome that an operation has until it completes.
-    pub(crate) const IN_FLIGHT: &str = "still in flight when the run ended";
-
     pub(crate) fn is_in_flight(&self) -> bool {
-        matches!(&self.outcome, Outcome::Info { why } if why == Self::IN_FLIGHT)
+        matches!(self.outcome, Outcome::Info { why: Doubt::InFlight })
     }
 
     pub(crate) fn timed_out(&self, timeout_us: Micros) -> bool {

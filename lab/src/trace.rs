@@ -87,23 +87,20 @@ pub struct Complaint {
     pub what: Violation,
     /// Human-readable details: the truncated line and the reason.
     pub detail: String,
+    /// Sets the violation apart from others of its kind.
+    #[serde(skip)]
+    pub circumstance: Circumstance,
 }
 
-impl Complaint {
-    /// Begins the detail if the node has answered one of the lab's own requests with a well-formed error.
-    pub(crate) const REJECTED: &str = "rejected ";
-
-    /// Begins the detail, and the reason for the operation's unknown outcome, if the lab cannot judge a reply that
-    /// Maelstrom's client accepts.
-    pub(crate) const LAB_ONLY: &str = "only the lab requires ";
-
-    pub(crate) fn is_lab_only(&self) -> bool {
-        self.detail.starts_with(Self::LAB_ONLY)
-    }
-
-    pub(crate) fn is_rejection(&self) -> bool {
-        self.detail.starts_with(Self::REJECTED)
-    }
+/// What sets a violation apart from others of its kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Circumstance {
+    /// The kind describes the violation.
+    Ordinary,
+    /// The node has answered one of the lab's own requests with a well-formed error.
+    Rejection,
+    /// The lab cannot judge a reply that Maelstrom's client accepts.
+    LabOnly,
 }
 
 /// A message between nodes.

@@ -8,7 +8,7 @@ use rand::RngExt as _;
 use rand::SeedableRng as _;
 use rand_xorshift::XorShiftRng;
 
-use crate::history::{Call, History, Op, Outcome, Phase};
+use crate::history::{Call, Doubt, History, Op, Outcome, Phase};
 use crate::recording::Request;
 use crate::settings::{Micros, SECOND, Settings};
 use crate::workload::Calls;
@@ -370,7 +370,7 @@ impl Clients {
         let Invocation { client, node, phase, call } = invocation;
         let index = self.history.ops.len();
         let outcome = if is_up {
-            Outcome::Info { why: Op::IN_FLIGHT.to_owned() }
+            Outcome::Info { why: Doubt::InFlight }
         } else {
             Outcome::Fail { code: -1, text: format!("{} is down", settings.id(node)) }
         };
@@ -536,7 +536,7 @@ impl Clients {
     fn abandon(&mut self, now: Micros, at: usize, why: &str) {
         let request = self.requests[at];
         if let Purpose::Op(op) = request.what {
-            self.complete(now, op, Outcome::Info { why: why.to_owned() });
+            self.complete(now, op, Outcome::Info { why: why.into() });
         }
 
         // The client continues under a new id, so that a late reply can be recognized.

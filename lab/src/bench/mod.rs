@@ -45,7 +45,8 @@ use crate::net;
 use crate::recording::Request;
 use crate::settings::{ClockChange, DiskState, Micros, SECOND, Scheduled, Settings};
 use crate::trace::log::Party;
-use crate::trace::{Complaint, Trace, Violation};
+use crate::trace::{Circumstance, Complaint, Trace, Violation};
+use crate::workload::Fields;
 
 use clients::{Clients, Invocation, Purpose, Sent};
 use cluster::Cluster;
@@ -523,6 +524,19 @@ impl Bench {
     }
 
     fn complain(&mut self, node: usize, what: Violation, detail: String) {
+        self.complain_in(Circumstance::Ordinary, node, what, detail);
+    }
+
+    /// Complains that a node has not answered one of the lab's own requests as it should. `detail` describes a reply
+    /// that is not a well-formed error.
+    fn complain_of_reply(&mut self, node: usize, what: Violation, request: &str, reply: &Fields<'_>, detail: String) {
+        match reply::rejection(request, reply) {
+            Some(rejection) => self.complain_in(Circumstance::Rejection, node, what, rejection),
+            None => self.complain(node, what, detail),
+        }
+    }
+
+    fn complain_in(&mut self, circumstance: Circumstance, node: usize, what: Violation, detail: String) {
         if self.is_measured() {
             return;
         }
@@ -531,7 +545,7 @@ impl Bench {
         let kept = self.complaints.entry((node, what)).or_default();
         *kept += 1;
         if *kept <= MAX_COMPLAINTS_PER_KIND {
-            self.trace.complaints.push(Complaint { at_us: self.now, node, what, detail });
+            self.trace.complaints.push(Complaint { at_us: self.now, node, what, detail, circumstance });
         }
     }
 

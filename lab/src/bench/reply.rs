@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::history::{Answer, Call, Outcome};
+use crate::history::{Answer, Call, Doubt, Outcome};
 use crate::settings::Settings;
-use crate::trace::{Complaint, Violation};
+use crate::trace::Violation;
 use crate::workload::{Fields, Wrong};
 
 /// A message with its body left unparsed.
@@ -81,8 +81,11 @@ pub(super) fn error(fields: &Fields<'_>) -> Read<Outcome> {
 
     // After a timeout (0), a crash (13) or a code that Maelstrom does not define, the operation may have taken effect.
     let is_definite = matches!(code, 1 | 10..=12 | 14 | 20..=22 | 30);
-    let outcome =
-        if is_definite { Outcome::Fail { code, text } } else { Outcome::Info { why: format!("error {code}: {text}") } };
+    let outcome = if is_definite {
+        Outcome::Fail { code, text }
+    } else {
+        Outcome::Info { why: Doubt::Other(format!("error {code}: {text}")) }
+    };
     Ok(outcome)
 }
 
@@ -91,12 +94,7 @@ pub(super) fn rejection(request: &str, fields: &Fields<'_>) -> Option<String> {
     let code = fields.int("code").filter(|_| is_kind(fields, "error"))?;
     let text: String = fields.text("text").unwrap_or_default().chars().take(super::MAX_EXCERPT_BYTES).collect();
     let colon = if text.is_empty() { "" } else { ": " };
-    Some(format!("{}`{request}` with error {code}{colon}{text}", Complaint::REJECTED))
-}
-
-/// The detail of a complaint about a reply to `request` that has another type than `{request}_ok`.
-pub(super) fn describe_other_kind(request: &str, fields: &Fields<'_>, line: &str) -> String {
-    rejection(request, fields).unwrap_or_else(|| format!("expected {request}_ok: {line}"))
+    Some(format!("rejected `{request}` with error {code}{colon}{text}"))
 }
 
 /// Parses the reply to an operation.
@@ -105,13 +103,16 @@ pub(super) fn answer(call: &Call, settings: &Settings, fields: &Fields<'_>) -> R
     let request = data_type.request(call);
     check_keys(request, data_type.keys(call), fields)?;
     data_type.answer(call, fields, settings).or_else(|Wrong { key, wanted }| {
-        if let Some(requirement) = data_type.requirement_of_lab(fields) {
-            return bad(format!("{}{requirement}", Complaint::LAB_ONLY));
-        }
-
         let shown: String = fields.raw(key).chars().take(80).collect();
         bad(format!("\"{key}\" of {request}_ok is not {wanted}: {shown}"))
     })
+}
+
+/// For a reply that [`answer`] rejects: what the lab requires of it, if Maelstrom's client accepts it.
+pub(super) fn requirement_of_lab(call: &Call, settings: &Settings, fields: &Fields<'_>) -> Option<&'static str> {
+    let data_type = settings.workload.data_type();
+    check_keys(data_type.request(call), data_type.keys(call), fields).ok()?;
+    data_type.requirement_of_lab(fields)
 }
 
 /// Checks that the reply to `request` has the expected type and exactly the expected keys.

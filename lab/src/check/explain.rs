@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::unanswered::NOT_SUPPORTED;
 use super::view::View;
 use crate::diagnostic::{Event, Evidence, Explanation};
-use crate::history::{Call, Op, Outcome};
+use crate::history::{Call, Doubt, Op, Outcome};
 use crate::settings::{Micros, SECOND};
 use crate::trace::log::{Logged, Party, joined_messages};
 use crate::trace::patterns::{LostUpdate, ServiceCall};
@@ -27,9 +27,9 @@ const TOPOLOGY_ADVICE: &str = concat!(
 );
 
 /// Why the lab has not accepted the reply to an operation, if Maelstrom's client accepts it.
-pub(super) fn objection_of_lab(op: &Op) -> Option<&str> {
+pub(super) fn objection_of_lab(op: &Op) -> Option<&Doubt> {
     match &op.outcome {
-        Outcome::Info { why } if why.starts_with(Complaint::LAB_ONLY) => Some(why),
+        Outcome::Info { why: why @ Doubt::LabRequires(_) } => Some(why),
         Outcome::Ok { .. } | Outcome::Fail { .. } | Outcome::Info { .. } => None,
     }
 }

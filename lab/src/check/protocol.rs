@@ -10,7 +10,7 @@ use super::unanswered::unanswered;
 use super::view::View;
 use super::words::examples;
 use crate::diagnostic::Maelstrom;
-use crate::trace::{Complaint, Violation};
+use crate::trace::{Circumstance, Complaint, Violation};
 
 pub(crate) const REUSED_NUMBER: &str = "reused a number, or sent a timestamp that went backwards";
 
@@ -51,7 +51,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             diagnostic.explain(view.explain_violation(first));
         }
 
-        if diagnostic.maelstrom == Maelstrom::Checks && complaints.iter().all(|complaint| complaint.is_lab_only()) {
+        let is_lab_only = complaints.iter().all(|complaint| complaint.circumstance == Circumstance::LabOnly);
+        if diagnostic.maelstrom == Maelstrom::Checks && is_lab_only {
             diagnostic.maelstrom = Maelstrom::AcceptsReply;
         }
 
@@ -95,14 +96,18 @@ fn describe(view: &View<'_>, what: Violation, complaints: &[&Complaint]) -> Stri
     let at = view.time(first.at_us);
     let detail = first.detail.trim_end_matches('.');
     let stop = if detail.ends_with(['?', '!']) { "" } else { "." };
-    let text = if first.is_rejection() {
-        // The error is neither late nor malformed, as the words for its kind of violation would claim.
-        let consequence = if what.fails_maelstrom() { consequence(what) } else { "" };
-        format!("{node} {detail}{stop}{rest} {consequence}")
-    } else if first.is_lab_only() {
-        format!("{node} {} at {at}. Maelstrom's client accepts it; {detail}{stop}{rest}", deed(first))
-    } else {
-        format!("{node} {} at {at}: {detail}{stop}{rest} {}", violation(what), consequence(what))
+    let text = match first.circumstance {
+        Circumstance::Ordinary => {
+            format!("{node} {} at {at}: {detail}{stop}{rest} {}", violation(what), consequence(what))
+        }
+        Circumstance::Rejection => {
+            // The error is neither late nor malformed, as the words for its kind of violation would claim.
+            let consequence = if what.fails_maelstrom() { consequence(what) } else { "" };
+            format!("{node} {detail}{stop}{rest} {consequence}")
+        }
+        Circumstance::LabOnly => {
+            format!("{node} {} at {at}. Maelstrom's client accepts it; {detail}{stop}{rest}", deed(first))
+        }
     };
     text.trim_end().to_owned()
 }
@@ -116,12 +121,10 @@ fn summarize(view: &View<'_>, what: Violation, complaint: &Complaint) -> String 
 
 /// What the node did, for a complaint whose kind may not describe it.
 fn deed(complaint: &Complaint) -> &'static str {
-    if complaint.is_rejection() {
-        "rejected a request of the lab"
-    } else if complaint.is_lab_only() {
-        "sent a reply that the lab cannot judge"
-    } else {
-        violation(complaint.what)
+    match complaint.circumstance {
+        Circumstance::Ordinary => violation(complaint.what),
+        Circumstance::Rejection => "rejected a request of the lab",
+        Circumstance::LabOnly => "sent a reply that the lab cannot judge",
     }
 }
 
@@ -182,7 +185,7 @@ mod tests {
     use crate::check::testing::Run;
     use crate::judgement::Validity;
     use crate::settings::Workload;
-    use crate::trace::Violation;
+    use crate::trace::{Circumstance, Violation};
 
     const ALL: [Violation; 15] = [
         Violation::NoTopology,
@@ -236,6 +239,7 @@ mod tests {
     fn a_rejected_request_of_the_lab_is_not_called_a_malformed_reply() {
         let mut run = Run::new(Workload::Broadcast, 1);
         run.complain(100, 0, Violation::BadReply, "rejected `configure` with error 10: unknown");
+        run.trace.complaints[0].circumstance = Circumstance::Rejection;
 
         assert_eq!(run.diagnostic("protocol").symptom, "n0 rejected `configure` with error 10: unknown.");
     }

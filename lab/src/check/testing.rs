@@ -10,7 +10,7 @@ use crate::judge::judge;
 use crate::judgement::{Judgement, Validity};
 use crate::settings::{Micros, SECOND, Settings, Workload};
 use crate::trace::log::{Logged, Party};
-use crate::trace::{Complaint, Death, End, FaultChange, FaultEvent, PeerMessage, Trace, Violation};
+use crate::trace::{Circumstance, Complaint, Death, End, FaultChange, FaultEvent, PeerMessage, Trace, Violation};
 
 /// A run under construction. Times are in milliseconds.
 pub(crate) struct Run {
@@ -61,7 +61,7 @@ impl Run {
 
     /// An operation of unknown outcome, which times out after 5 s.
     pub(crate) fn info(&mut self, node: usize, from: Micros, call: Call) -> usize {
-        self.op(node, from, from + 5000, call, Outcome::Info { why: "no reply".to_owned() })
+        self.op(node, from, from + 5000, call, Outcome::Info { why: "no reply".into() })
     }
 
     /// An acknowledged add that reaches all nodes immediately.
@@ -111,7 +111,13 @@ impl Run {
     }
 
     pub(crate) fn complain(&mut self, at: Micros, node: usize, what: Violation, detail: &str) {
-        self.trace.complaints.push(Complaint { at_us: at * 1000, node, what, detail: detail.to_owned() });
+        self.trace.complaints.push(Complaint {
+            circumstance: Circumstance::Ordinary,
+            at_us: at * 1000,
+            node,
+            what,
+            detail: detail.to_owned(),
+        });
         self.trace.complaints_total += 1;
     }
 
@@ -215,7 +221,7 @@ impl Run {
 /// The outcome for a random number. Most are acknowledgements.
 fn outcome(kind: u8, answer: Answer) -> Outcome {
     match kind {
-        0 => Outcome::Info { why: String::new() },
+        0 => Outcome::Info { why: "".into() },
         1 => Outcome::Fail { code: 11, text: String::new() },
         _ => Outcome::Ok { answer },
     }

@@ -62,7 +62,7 @@ pub(super) fn unanswered<'a>(
         let mistake = match (violation, &first.outcome) {
             (Some(at), _) => trace.complaints[at].detail.clone(),
             (None, Outcome::Fail { code, text }) => format!("error {code}: {text}"),
-            (None, Outcome::Info { why }) => why.clone(),
+            (None, Outcome::Info { why }) => why.to_string(),
             (None, Outcome::Ok { .. }) => return None,
         };
 

@@ -5,7 +5,7 @@ use clap::ValueEnum as _;
 use super::checkers;
 use crate::check::testing::Run;
 use crate::diagnostic::Event;
-use crate::history::{Answer, Call, Micro, Op, Outcome};
+use crate::history::{Answer, Call, Doubt, Micro, Outcome};
 use crate::judgement::Validity;
 use crate::settings::Workload;
 
@@ -83,7 +83,7 @@ fn an_operation_in_flight_is_not_unavailable() {
     run.settings.availability = Some(1.0);
     let has_irreversible_failure =
         |run: &Run| super::has_irreversible_failure(&run.settings, &run.history, &run.trace, 0);
-    run.op(0, 1, 1, Call::Generate, Outcome::Info { why: Op::IN_FLIGHT.to_owned() });
+    run.op(0, 1, 1, Call::Generate, Outcome::Info { why: Doubt::InFlight });
     assert!(!has_irreversible_failure(&run));
     run.fail(0, 2, Call::Generate);
     assert!(has_irreversible_failure(&run));

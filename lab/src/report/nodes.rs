@@ -194,7 +194,7 @@ mod tests {
             completed_us: 1,
             outcome: match answer.clone() {
                 Some(answer) => Outcome::Ok { answer },
-                None => Outcome::Info { why: "no reply".to_owned() },
+                None => Outcome::Info { why: "no reply".into() },
             },
         };
 

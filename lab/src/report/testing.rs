@@ -5,7 +5,9 @@ use crate::diagnostic::Diagnostic;
 use crate::history::{Answer, Call, History, Op, Outcome, Phase};
 use crate::judgement::{Judgement, OpCount, SetFigures, Slow, Validity};
 use crate::settings::{FaultKind, Micros, SECOND, Settings, Workload};
-use crate::trace::{Complaint, End, FaultChange, FaultEvent, NEVER, NetCounts, PeerMessage, Trace, Violation};
+use crate::trace::{
+    Circumstance, Complaint, End, FaultChange, FaultEvent, NEVER, NetCounts, PeerMessage, Trace, Violation,
+};
 
 use super::{CHALLENGES, Challenge, Report, Run};
 
@@ -167,6 +169,7 @@ pub(super) fn invalid_run() -> Sample {
 
     for i in 0..120usize {
         sample.trace.complaints.push(Complaint {
+            circumstance: Circumstance::Ordinary,
             at_us: 1_000_000 + 50_000 * i as u64,
             node: i % 25,
             what: if i % 2 == 0 { Violation::MalformedLine } else { Violation::ExtraKey },
@@ -254,7 +257,7 @@ fn operations(plan: &Plan, rng: &mut Rng, trace: &mut Trace) -> History {
         };
 
         let (outcome, took) = match rng.below(400) {
-            0..=3 if plan.faulty => (Outcome::Info { why: "timeout".to_owned() }, 5 * SECOND),
+            0..=3 if plan.faulty => (Outcome::Info { why: "timeout".into() }, 5 * SECOND),
             4..=6 if plan.faulty => (Outcome::Fail { code: 11, text: "temporarily unavailable".to_owned() }, 900),
             _ => {
                 let answer = if matches!(call, Call::Read) { Answer::Elements(vec![].into()) } else { Answer::Done };

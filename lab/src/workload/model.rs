@@ -139,7 +139,7 @@ impl System {
 
     fn step(&mut self, at: u64, i: usize, is_down: bool) {
         let Step { kind, node, other, .. } = self.steps[i];
-        let unknown = || Outcome::Info { why: String::new() };
+        let unknown = || Outcome::Info { why: "".into() };
         if kind >= 12 {
             let from = self.nodes[node].clone();
             self.nodes[other].merge(&from);

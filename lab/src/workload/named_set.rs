@@ -315,7 +315,7 @@ mod tests {
         // The other node may not have had the value, and a removal with an unknown outcome is optional.
         run(done(), 1, &[1, 2]).passes();
         for end in [&[1, 2][..], &[2]] {
-            run(Outcome::Info { why: String::new() }, 0, end).passes();
+            run(Outcome::Info { why: "".into() }, 0, end).passes();
         }
     }
 

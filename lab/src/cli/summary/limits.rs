@@ -136,7 +136,7 @@ fn judge_without_repeated_incarnations(done: &Simulated) -> Vec<Diagnostic> {
     }
 
     for op in unreliable_results {
-        history.ops[op].outcome = Outcome::Info { why: "a repeated incarnation".to_owned() };
+        history.ops[op].outcome = Outcome::Info { why: "a repeated incarnation".into() };
     }
     judge::judge(&done.settings, &history, &trace).findings
 }

@@ -312,7 +312,7 @@ fn requests(run: &Run<'_>, focus: &Focus, nodes: &[usize], notes: &mut Vec<Strin
             Outcome::Ok { .. } if reply == Reply::Missing => "ok, but without the tracked value".to_owned(),
             Outcome::Ok { .. } => "ok".to_owned(),
             Outcome::Fail { text, .. } => format!("failed: {}", cut(text, 100)),
-            Outcome::Info { why } => format!("unknown outcome: {}", cut(why, 100)),
+            Outcome::Info { why } => format!("unknown outcome: {}", cut(&why.to_string(), 100)),
         };
 
         let from = at(run, op.invoked_us);

@@ -7,7 +7,7 @@ use super::*;
 use crate::diagnostic::{Event, Evidence};
 use crate::history::{Answer, Call, Op, Outcome, Phase};
 use crate::judgement::{Slow, Validity};
-use crate::trace::{Complaint, End, FaultChange, FaultEvent, NEVER, PeerMessage, Violation};
+use crate::trace::{Circumstance, Complaint, End, FaultChange, FaultEvent, NEVER, PeerMessage, Violation};
 
 const MS: Micros = 1_000;
 
@@ -102,6 +102,7 @@ fn invalid_run_focuses_on_its_first_finding() {
     let mut sample = sample();
     let at_us = 5 * SECOND;
     sample.trace.complaints.push(Complaint {
+        circumstance: Circumstance::Ordinary,
         at_us,
         node: 3,
         what: Violation::MalformedLine,

@@ -177,8 +177,8 @@ fn a_reused_offset_is_shown_with_its_write_however_the_send_ended() {
         ("acknowledged", 210, Outcome::Ok { answer: Answer::Offset(0) }),
         ("acknowledged before the write", 200, Outcome::Ok { answer: Answer::Offset(0) }),
         ("rejected", 210, Outcome::Fail { code: 22, text: String::new() }),
-        ("crashed", 210, Outcome::Info { why: "error 13".to_owned() }),
-        ("timed out", 5_200, Outcome::Info { why: "no reply in time".to_owned() }),
+        ("crashed", 210, Outcome::Info { why: "error 13".into() }),
+        ("timed out", 5_200, Outcome::Info { why: "no reply in time".into() }),
     ] {
         let mut run = Run::new(Workload::Kafka, 1);
         run.ok(0, 100, 101, Call::Send { key: 3, value: 7 }, Answer::Offset(0));

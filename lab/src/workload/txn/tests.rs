@@ -79,7 +79,7 @@ fn g1a_a_read_of_a_failed_write_is_invalid() {
 #[test]
 fn read_of_an_indefinite_write_is_valid() {
     let mut run = run(&[&[r(1, 9)]]);
-    run.op(0, 50, 5050, asked(&[w(1, 9)]), Outcome::Info { why: String::new() });
+    run.op(0, 50, 5050, asked(&[w(1, 9)]), Outcome::Info { why: "".into() });
     run.is_silent("txn");
 }
 
@@ -111,7 +111,7 @@ fn g1c_read_and_overwrite_cycle_is_invalid() {
 #[test]
 fn unanswered_transaction_closes_no_cycle() {
     let mut run = run(&[&[w(1, 1), r(2, 1)]]);
-    run.op(0, 50, 5050, asked(&[w(2, 1), r(1, 1)]), Outcome::Info { why: String::new() });
+    run.op(0, 50, 5050, asked(&[w(2, 1), r(1, 1)]), Outcome::Info { why: "".into() });
     run.is_silent("txn");
 }
 
