@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Three tools share the command line: the bench, which has most of the modules; the exhaustive search in [`explore`],
-//! which is independent of the bench; and [`studies`], which aggregate many simulated runs.
+//! which is independent of the bench; and `studies`, which aggregate many simulated runs.
 //!
 //! A run is one [`bench::Bench`]. Its inputs are the time and the nodes' output; its outputs are lines to deliver,
 //! nodes to kill, and the next timeout. [`process`] drives it with real processes, and [`sim`] with nodes in virtual
@@ -36,8 +36,8 @@
 //! | `samples` | the sample conversations of an exercise page |
 //! | [`explore`] | exhaustive search over a few nodes |
 //! | `studies::experiments` | answers four questions about the built-in node |
-//! | [`studies::sweep`] | compares node settings |
-//! | [`studies::coverage`] | compares the spread of a value in a large cluster with theory |
+//! | `studies::sweep` | compares node settings |
+//! | `studies::coverage` | compares the spread of a value in a large cluster with theory |
 
 pub mod bench;
 pub mod check;
@@ -56,8 +56,6 @@ mod samples;
 pub mod settings;
 pub mod shrink;
 pub mod sim;
-pub mod studies;
+mod studies;
 pub mod trace;
 mod workload;
-
-pub use studies::{coverage, sweep};

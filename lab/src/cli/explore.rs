@@ -288,7 +288,7 @@ fn search(options: &Options) -> Result<End, String> {
     let mut last_printed = Instant::now();
     let interrupts = interrupt::listen()?;
 
-    let (report, limits) = explore::run_counting_limits(&search_options, &mut |progress| {
+    let report = explore::run(&search_options, &mut |progress| {
         if !bar.is_hidden() {
             bar.set_message(format_progress(progress, search_options.reach));
             bar.tick();
@@ -300,7 +300,7 @@ fn search(options: &Options) -> Result<End, String> {
     })?;
     bar.finish_and_clear();
 
-    print(&format_limits(&limits))?;
+    print(&format_limits(&report.limits))?;
     print(&format_report(&report, search_options.reach))?;
     if let (Some(found), Some(file)) = (&report.found, &options.trail_out) {
         std::fs::write(file, found.trail.to_string()).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -346,7 +346,7 @@ fn format_limits(limits: &LimitCounts) -> String {
 }
 
 fn format_report(report: &Report, reach: Reach) -> String {
-    let Report { ended, progress, jobs, found, other_on_heap } = report;
+    let Report { ended, progress, jobs, found, other_on_heap, .. } = report;
     let mut text = String::new();
     if let Some(found) = found {
         format_violation(&mut text, found, reach);

@@ -111,7 +111,7 @@ pub(super) fn measure(options: &Options, details: &mut sweep::Details) -> Result
         bar.inc(1);
         interrupts.load(Ordering::Relaxed) == 0
     };
-    let points = sweep::run_with_details(&settings, &cells, (options.seeds, jobs), &keep_running, details);
+    let points = sweep::run(&settings, &cells, (options.seeds, jobs), &keep_running, details);
     bar.finish_and_clear();
     let points = points?;
 

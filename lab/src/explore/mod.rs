@@ -49,8 +49,8 @@ use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Config, ConfigError, fixed_storage};
 
 pub use contents::Kind;
-pub(crate) use search::{LimitCounts, run_counting_limits};
-pub use search::{Progress, run, run_with};
+pub(crate) use search::LimitCounts;
+pub use search::{Progress, run};
 pub use step::{Parcel, Step};
 pub use trail::{Replayed, Trail, replay};
 pub use violation::Violation;
@@ -353,6 +353,8 @@ pub struct Report {
     pub found: Option<Found>,
     /// A trail whose output on the heap differs from its output on fixed storage.
     pub other_on_heap: Option<Trail>,
+    /// The documented limits that the search has met.
+    pub(crate) limits: LimitCounts,
 }
 
 /// Returns the variant name of a core rule that can be disabled.

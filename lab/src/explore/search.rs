@@ -106,27 +106,11 @@ struct Shared<'o> {
     other_on_heap: Mutex<Option<Vec<Step>>>,
 }
 
-/// Runs a search.
-///
-/// # Errors
-/// The options are invalid.
-pub fn run(options: &Options) -> Result<Report, String> {
-    run_with(options, &mut |_| true)
-}
-
 /// Runs a search and periodically reports its progress to `tell`. The search stops if `tell` returns false.
 ///
 /// # Errors
 /// The options are invalid.
-pub fn run_with(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> Result<Report, String> {
-    run_counting_limits(options, tell).map(|(report, _)| report)
-}
-
-/// Like [`run_with`], and also returns the documented limits that the search has met.
-pub(crate) fn run_counting_limits(
-    options: &Options,
-    tell: &mut dyn FnMut(&Progress) -> bool,
-) -> Result<(Report, LimitCounts), String> {
+pub fn run(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> Result<Report, String> {
     options.check()?;
     let recipe = |limits| Recipe::new(options, limits).map_err(|error| format!("the node: {error}"));
     recipe(HEAP_LIMITS)?;
@@ -163,7 +147,7 @@ pub(crate) fn run_counting_limits(
     let mut progress = *lock(&shared.progress);
     progress.elapsed = started.elapsed();
     let limits = lock(&shared.limits).clone();
-    Ok((Report { ended, progress, jobs: shared.jobs, found, other_on_heap }, limits))
+    Ok(Report { ended, progress, jobs: shared.jobs, found, other_on_heap, limits })
 }
 
 impl Shared<'_> {

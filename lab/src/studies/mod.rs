@@ -1,5 +1,5 @@
 //! Studies that aggregate several runs.
 
-pub mod coverage;
+pub(crate) mod coverage;
 pub(crate) mod experiments;
-pub mod sweep;
+pub(crate) mod sweep;

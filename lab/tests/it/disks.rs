@@ -103,7 +103,7 @@ fn crash_around_any_batch_loses_no_visible_write() {
         for writes in [vec![Kind::Set, Kind::Counter], vec![Kind::Store, Kind::Store]] {
             let crashes = explore::Options { disks: true, crashes: 1, crashes_disk: 1, ..explore::Options::default() };
             let options = explore::Options { nodes: 2, strategies, writes, reach: Reach::Detours(2), ..crashes };
-            let report = explore::run(&options).unwrap();
+            let report = explore::run(&options, &mut |_| true).unwrap();
 
             assert!(report.found.is_none(), "{:?}", report.found);
             assert_eq!(report.ended, Ended::Complete);

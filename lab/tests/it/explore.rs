@@ -8,8 +8,13 @@ use clap::ValueEnum as _;
 use rumormill_core::Strategy;
 use rumormill_core::gossip::Rule;
 use rumormill_lab::explore::{
-    Clocks, Ended, Found, Kind, Options, Reach, Report, Step, Strategies, Trail, Violation, replay, run,
+    Clocks, Ended, Found, Kind, Options, Reach, Report, Step, Strategies, Trail, Violation, replay,
 };
+
+/// Searches without a progress display.
+fn run(options: &Options) -> Result<Report, String> {
+    rumormill_lab::explore::run(options, &mut |_| true)
+}
 
 use crate::scale::is_full;
 

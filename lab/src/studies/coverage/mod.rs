@@ -23,15 +23,14 @@ mod output;
 mod plots;
 #[cfg(test)]
 mod tests;
-pub mod theory;
+pub(crate) mod theory;
 
 use rumormill_core::Strategy;
 use rumormill_core::config::INTERVAL_MS;
 use rumormill_core::gossip::Rule;
 use serde::{Deserialize, Serialize};
 
-pub use output::{csv, is_as_expected, json, screen, write_folder};
-pub use plots::sheets;
+pub(crate) use output::{is_as_expected, screen, write_folder};
 
 use crate::settings::{Micros, SECOND};
 use crate::sim::Program;
@@ -39,7 +38,7 @@ use cluster::Cluster;
 
 /// The longest gossip interval that the node accepts. Anti-entropy starts about five intervals after the first push, by
 /// which time all pushes are over.
-pub const PUSH_INTERVAL_MS: u32 = INTERVAL_MS.1;
+pub(crate) const PUSH_INTERVAL_MS: u32 = INTERVAL_MS.1;
 /// The value is broadcast this long after the start, once the nodes have exchanged their first messages.
 const QUIET_US: Micros = 10 * SECOND;
 /// A run ends after this time, even if not all nodes have the value and are silent.
@@ -47,7 +46,7 @@ const TIMEOUT_US: Micros = 600 * SECOND;
 
 /// A cluster to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Case {
+pub(crate) struct Case {
     /// Number of nodes.
     pub nodes: usize,
     /// The K of the theory.
@@ -65,7 +64,7 @@ pub struct Case {
 
 /// One value in one cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Spreading {
+pub(crate) struct Spreading {
     /// The cluster.
     pub case: Case,
     /// The run with pushes alone. `None` for strategy `relay`, which does not push.
@@ -78,7 +77,7 @@ pub struct Spreading {
 
 /// How far a value gets by pushes alone.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Pushed {
+pub(crate) struct Pushed {
     /// The number of nodes that store the value after each round, starting with 1 in round 0.
     pub reached: Vec<usize>,
     /// Messages between nodes.
@@ -89,7 +88,7 @@ pub struct Pushed {
 
 /// How a value reaches every node under the full strategy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Whole {
+pub(crate) struct Whole {
     /// For each node, the microseconds until it stored the value.
     pub arrivals_us: Vec<Micros>,
     /// Messages until the last node had the value.
@@ -103,7 +102,7 @@ pub struct Whole {
 impl Pushed {
     /// The number of rounds until pushes reached the fraction `part` of their final coverage.
     #[must_use]
-    pub fn rounds_until(&self, part: f64) -> usize {
+    pub(crate) fn rounds_until(&self, part: f64) -> usize {
         let goal = part * self.reached.last().copied().unwrap_or(0) as f64;
         self.reached.iter().position(|reached| *reached as f64 >= goal).unwrap_or(0)
     }
@@ -112,21 +111,21 @@ impl Pushed {
 impl Spreading {
     /// Share of the nodes that push alone reached, if that was measured.
     #[must_use]
-    pub fn share(&self) -> Option<f64> {
+    pub(crate) fn share(&self) -> Option<f64> {
         let push = self.push.as_ref()?;
         Some(push.reached.last().copied().unwrap_or(0) as f64 / self.case.nodes as f64)
     }
 
     /// Microseconds until every node had the value. `None` if some node never got it, or if that was not measured.
     #[must_use]
-    pub fn all_us(&self) -> Option<Micros> {
+    pub(crate) fn all_us(&self) -> Option<Micros> {
         let arrivals = &self.whole.as_ref()?.arrivals_us;
         if arrivals.len() == self.case.nodes { arrivals.last().copied() } else { None }
     }
 
     /// Whether some node never got the value, although the run did not end with the pushes.
     #[must_use]
-    pub fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         self.whole.is_some() && self.all_us().is_none()
     }
 }
@@ -135,7 +134,7 @@ impl Spreading {
 ///
 /// # Errors
 /// The node options are invalid.
-pub fn spread(case: Case, program: &Program) -> Result<Spreading, String> {
+pub(crate) fn spread(case: Case, program: &Program) -> Result<Spreading, String> {
     let mut events = 0;
     let push = match program.config.strategy {
         Strategy::Rumor => Some(push_alone(case, program, &mut events)?),
@@ -199,7 +198,7 @@ fn push_alone(case: Case, program: &Program, events: &mut u64) -> Result<Pushed,
 
 /// All clusters of one size and fanout.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Group {
+pub(crate) struct Group {
     /// Number of nodes.
     pub nodes: usize,
     /// The K of the theory.
@@ -210,7 +209,7 @@ pub struct Group {
 
 /// Measurements in groups, in the order in which sizes and fanouts first appear.
 #[must_use]
-pub fn groups(runs: Vec<Spreading>) -> Vec<Group> {
+pub(crate) fn groups(runs: Vec<Spreading>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for run in runs {
         let Case { nodes, fanout, .. } = run.case;
@@ -225,25 +224,25 @@ pub fn groups(runs: Vec<Spreading>) -> Vec<Group> {
 impl Group {
     /// Whether the group's runs push, and therefore have a fanout.
     #[must_use]
-    pub fn pushes(&self) -> bool {
+    pub(crate) fn pushes(&self) -> bool {
         self.runs.iter().any(|run| run.push.is_some())
     }
 
     /// The mean, minimum and maximum of a statistic of the push-only runs.
     #[must_use]
-    pub fn of_push(&self, figure: impl Fn(&Pushed) -> f64) -> Option<crate::studies::sweep::Spread> {
+    pub(crate) fn of_push(&self, figure: impl Fn(&Pushed) -> f64) -> Option<crate::studies::sweep::Spread> {
         self.spread(|run| run.push.as_ref().map(&figure))
     }
 
     /// The mean, minimum and maximum of a statistic of the runs with anti-entropy.
     #[must_use]
-    pub fn of_whole(&self, figure: impl Fn(&Whole) -> Option<f64>) -> Option<crate::studies::sweep::Spread> {
+    pub(crate) fn of_whole(&self, figure: impl Fn(&Whole) -> Option<f64>) -> Option<crate::studies::sweep::Spread> {
         self.spread(|run| run.whole.as_ref().and_then(&figure))
     }
 
     /// The mean, minimum and maximum of a statistic.
     #[must_use]
-    pub fn spread(&self, figure: impl Fn(&Spreading) -> Option<f64>) -> Option<crate::studies::sweep::Spread> {
+    pub(crate) fn spread(&self, figure: impl Fn(&Spreading) -> Option<f64>) -> Option<crate::studies::sweep::Spread> {
         let all: Option<Vec<f64>> = self.runs.iter().map(figure).collect();
         all.and_then(|all| crate::studies::sweep::Spread::of(&all))
     }

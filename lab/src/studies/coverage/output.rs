@@ -93,7 +93,7 @@ fn expected(group: &Group) -> String {
 
 /// Renders the table and its explanation at this width.
 #[must_use]
-pub fn screen(groups: &[Group], width: u16) -> String {
+pub(crate) fn screen(groups: &[Group], width: u16) -> String {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(COLUMNS);
@@ -109,7 +109,7 @@ pub fn screen(groups: &[Group], width: u16) -> String {
 
 /// Whether measurement and theory agree, and anti-entropy brought every value to every node.
 #[must_use]
-pub fn is_as_expected(groups: &[Group]) -> bool {
+pub(crate) fn is_as_expected(groups: &[Group]) -> bool {
     let is_near = |group: &Group| {
         let fanout = f64::from(group.fanout);
         let share = group.spread(Spreading::share);
@@ -158,7 +158,7 @@ fn verdict(groups: &[Group]) -> String {
 
 /// One line for each size and fanout.
 #[must_use]
-pub fn csv(groups: &[Group]) -> String {
+pub(crate) fn csv(groups: &[Group]) -> String {
     let mut out = "nodes,fanout,runs,share_mean,share_min,share_max,share_theory,rounds_50,rounds_90,rounds_99,log2_nodes,\
                    push_messages_per_node,messages_per_node_until_all,messages_per_node_until_silent,all_s_mean,all_s_max,\
                    silent_s_max,theory\n"
@@ -209,7 +209,7 @@ struct Document<'a> {
 ///
 /// # Errors
 /// No input causes an error.
-pub fn json(groups: &[Group], command: &str) -> io::Result<String> {
+pub(crate) fn json(groups: &[Group], command: &str) -> io::Result<String> {
     Ok(serde_json::to_string(&Document { command, groups })? + "\n")
 }
 
@@ -217,7 +217,7 @@ pub fn json(groups: &[Group], command: &str) -> io::Result<String> {
 ///
 /// # Errors
 /// A file cannot be written. Files already written remain.
-pub fn write_folder(folder: &Path, groups: &[Group], command: &str) -> io::Result<()> {
+pub(crate) fn write_folder(folder: &Path, groups: &[Group], command: &str) -> io::Result<()> {
     std::fs::write(folder.join("coverage.csv"), csv(groups))?;
     std::fs::write(folder.join("coverage.json"), json(groups, command)?)?;
     let sheets = plots::sheets(groups);

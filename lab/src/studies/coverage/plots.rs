@@ -9,7 +9,7 @@ const LINE_POINTS: usize = 300;
 
 /// All plots that have something to show.
 #[must_use]
-pub fn sheets(groups: &[Group]) -> Vec<Sheet> {
+pub(crate) fn sheets(groups: &[Group]) -> Vec<Sheet> {
     [rounds_sheet(groups), time_sheet(groups)].into_iter().flatten().collect()
 }
 

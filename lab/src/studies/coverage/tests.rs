@@ -1,5 +1,7 @@
 use rumormill_core::{Config, Strategy};
 
+use super::output::{csv, json};
+use super::plots::sheets;
 use super::*;
 
 fn program() -> Program {

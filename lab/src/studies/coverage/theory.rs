@@ -9,7 +9,7 @@
 
 /// The share of the nodes that push alone reaches: the solution of p = 1 − e^(−Kp).
 #[must_use]
-pub fn final_share(fanout: f64) -> f64 {
+pub(crate) fn final_share(fanout: f64) -> f64 {
     // Starting from above, the iteration converges to the largest solution. At K = 1 it converges too slowly.
     if fanout <= 1.0 {
         return 0.0;
@@ -23,7 +23,7 @@ pub fn final_share(fanout: f64) -> f64 {
 /// `q = e^(−c)` (the occupancy problem). A deviation of `X` changes the number of pushes, which changes `X` again: this
 /// feedback divides deviations by `1 − K·q`.
 #[must_use]
-pub fn deviation(fanout: f64, nodes: usize) -> f64 {
+pub(crate) fn deviation(fanout: f64, nodes: usize) -> f64 {
     let share = final_share(fanout);
     let missed = 1.0 - share;
     let variance = missed * (1.0 - (1.0 + fanout * share) * missed) / nodes as f64;
@@ -32,7 +32,7 @@ pub fn deviation(fanout: f64, nodes: usize) -> f64 {
 
 /// The mean number of nodes that a chain of single pushes reaches.
 #[must_use]
-pub fn chain(nodes: usize) -> f64 {
+pub(crate) fn chain(nodes: usize) -> f64 {
     (std::f64::consts::PI * nodes as f64 / 2.0).sqrt()
 }
 
@@ -43,7 +43,7 @@ pub fn chain(nodes: usize) -> f64 {
 /// path and its neighbours, about `K·log2 n` nodes. That acts like a fanout larger by the factor `1 + K·log2(n)/n`, and
 /// `dp/dK = p·q / (1 − K·q)`.
 #[must_use]
-pub fn tolerance(fanout: f64, nodes: usize, clusters: usize) -> f64 {
+pub(crate) fn tolerance(fanout: f64, nodes: usize, clusters: usize) -> f64 {
     let share = final_share(fanout);
     let n = nodes as f64;
     let missed = 1.0 - share;

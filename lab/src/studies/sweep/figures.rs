@@ -125,7 +125,7 @@ fn lacking(history: &History) -> Option<f64> {
 
 /// A figure over the runs of a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Spread {
+pub(crate) struct Spread {
     /// Mean of the runs.
     pub mean: f64,
     /// The minimum over the runs.
@@ -137,7 +137,7 @@ pub struct Spread {
 impl Spread {
     /// The mean, minimum and maximum of `figures`. `None` if it is empty.
     #[must_use]
-    pub fn of(figures: &[f64]) -> Option<Self> {
+    pub(crate) fn of(figures: &[f64]) -> Option<Self> {
         let min = figures.iter().copied().reduce(f64::min)?;
         let max = figures.iter().copied().reduce(f64::max)?;
         let mean = figures.iter().sum::<f64>() / figures.len() as f64;
@@ -152,7 +152,7 @@ fn rounded(figure: f64) -> f64 {
 
 /// A cell with its figures.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Point {
+pub(crate) struct Point {
     /// The cell.
     #[serde(flatten)]
     pub cell: Cell,
@@ -237,14 +237,14 @@ impl Point {
 
     /// The median latency: the true latency or, for workloads without sets, the convergence time.
     #[must_use]
-    pub fn median_ms(&self) -> Option<f64> {
+    pub(crate) fn median_ms(&self) -> Option<f64> {
         self.true_median_ms.or(self.converged_without_sets()).map(|spread| spread.mean)
     }
 
     /// The maximum latency in the worst run. Under partition this is the catch-up time after a heal, because the
     /// slowest value always takes as long as the partition lasts.
     #[must_use]
-    pub fn max_ms(&self) -> Option<f64> {
+    pub(crate) fn max_ms(&self) -> Option<f64> {
         let set = match self.cell.condition {
             Condition::Calm => self.true_max_ms,
             Condition::Partition => self.catch_up_ms,

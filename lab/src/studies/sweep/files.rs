@@ -28,7 +28,7 @@ const COLUMNS: [Column; 11] = [
 
 /// One line for each point. A figure that does not exist is an empty cell.
 #[must_use]
-pub fn csv(sweep: &Sweep) -> String {
+pub(crate) fn csv(sweep: &Sweep) -> String {
     let mut out = "strategy,fanout,interval_ms,condition,runs,valid".to_owned();
     for (name, _) in COLUMNS {
         let _ = write!(out, ",{name}_mean,{name}_min,{name}_max");
@@ -73,7 +73,7 @@ struct Measured<'a> {
 ///
 /// # Errors
 /// No input causes an error, because non-finite numbers are written as `null`.
-pub fn json(sweep: &Sweep) -> io::Result<String> {
+pub(crate) fn json(sweep: &Sweep) -> io::Result<String> {
     let measured = |point| Measured { point, limits_kept: limits_kept(sweep, point).collect() };
     let document = Document {
         command: &sweep.command,
@@ -89,7 +89,7 @@ pub fn json(sweep: &Sweep) -> io::Result<String> {
 ///
 /// # Errors
 /// A file cannot be written. Files already written remain.
-pub fn write_folder(folder: &Path, sweep: &Sweep) -> io::Result<()> {
+pub(crate) fn write_folder(folder: &Path, sweep: &Sweep) -> io::Result<()> {
     std::fs::write(folder.join("sweep.csv"), csv(sweep))?;
     std::fs::write(folder.join("sweep.json"), json(sweep)?)?;
     let sheets = plots::sheets(sweep);

@@ -29,7 +29,7 @@ use crate::settings::{LatencyDist, SECOND, Settings, Workload};
 
 /// The parameters of the bounds, in seconds and per second.
 #[derive(Clone, Copy, Debug)]
-pub struct Floors {
+pub(crate) struct Floors {
     nodes: f64,
     latency_s: f64,
     rate: f64,
@@ -41,7 +41,7 @@ impl Floors {
     /// The bounds for these settings. `None` if the workload has no tracked values, there is only one node, or there
     /// are no writes.
     #[must_use]
-    pub fn new(settings: &Settings) -> Option<Self> {
+    pub(crate) fn new(settings: &Settings) -> Option<Self> {
         let writers = if settings.writers == 0 { settings.nodes } else { settings.writers };
         let writes = settings.rate * settings.write_share;
         let has_gossip = settings.workload.follows_values() && settings.nodes > 1 && writes > 0.0;
@@ -57,7 +57,7 @@ impl Floors {
     /// The messages per operation that any design needs to deliver the fraction `share` of all values to all nodes
     /// within `within_s`. `None` if `within_s` does not exceed the network delay.
     #[must_use]
-    pub fn any_design(&self, within_s: f64, share: f64) -> Option<f64> {
+    pub(crate) fn any_design(&self, within_s: f64, share: f64) -> Option<f64> {
         let window = within_s - self.latency_s;
         let heard =
             |writes_elsewhere: f64| if writes_elsewhere > 0.0 { 1.0 / (window + 1.0 / writes_elsewhere) } else { 0.0 };
@@ -69,7 +69,7 @@ impl Floors {
     /// Returns the messages per operation and the median and maximum latency in seconds for one relay with rounds
     /// `wait_s` apart. With `skipping`, nodes without new writes do not send.
     #[must_use]
-    pub fn relay(&self, wait_s: f64, skipping: bool) -> (f64, f64, f64) {
+    pub(crate) fn relay(&self, wait_s: f64, skipping: bool) -> (f64, f64, f64) {
         let uplinks = if skipping { 1.0 - (-self.writes * wait_s / self.nodes).exp() } else { 1.0 };
         let messages = (self.nodes - 1.0) * (1.0 + uplinks) / wait_s;
         (messages / self.rate, wait_s / 2.0 + 2.0 * self.latency_s, wait_s + 2.0 * self.latency_s)
@@ -78,7 +78,7 @@ impl Floors {
 
 /// External limits for 25 nodes, a delay of 100 ms, and 100 operations per second for 20 s.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// The name in tables.
     pub name: &'static str,
     /// Messages per operation stay below this.
@@ -90,14 +90,14 @@ pub struct Limits {
 }
 
 /// The limits of the Gossip Glomers.
-pub const GLOMERS: [Limits; 2] = [
+pub(crate) const GLOMERS: [Limits; 2] = [
     Limits { name: "3d", messages_per_op: 30.0, median_ms: 400.0, max_ms: 600.0 },
     Limits { name: "3e", messages_per_op: 20.0, median_ms: 1_000.0, max_ms: 2_000.0 },
 ];
 
 /// Published results for these settings: the name, the messages per operation, and the median and maximum latency in
 /// milliseconds as Maelstrom computes them.
-pub const PUBLISHED: [(&str, f64, f64, f64); 3] = [
+pub(crate) const PUBLISHED: [(&str, f64, f64, f64); 3] = [
     ("published, 21–24", 22.5, 181.0, 207.0),
     ("published, 1.99", 1.99, 339.0, 678.0),
     ("published, 1.92", 1.92, 764.0, 1_087.0),
@@ -105,7 +105,7 @@ pub const PUBLISHED: [(&str, f64, f64, f64); 3] = [
 
 /// Whether these settings, apart from faults, are comparable with [`GLOMERS`] and [`PUBLISHED`].
 #[must_use]
-pub fn is_standard(settings: &Settings) -> bool {
+pub(crate) fn is_standard(settings: &Settings) -> bool {
     settings.workload == Workload::Broadcast
         && settings.nodes == 25
         && settings.latency_us == SECOND / 10

@@ -15,7 +15,7 @@ use crate::sim::{self, Program};
 
 /// One setting of the node under one condition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cell {
+pub(crate) struct Cell {
     /// The option `--strategy` of the node.
     pub strategy: String,
     /// The option `--fanout` of the node.
@@ -29,7 +29,7 @@ pub struct Cell {
 impl Cell {
     /// The label in plots: the fanout, if the strategy has one, and the interval.
     #[must_use]
-    pub fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         if has_fanout(&self.strategy) {
             format!("{}/{}", self.fanout, self.interval_ms)
         } else {
@@ -44,7 +44,7 @@ impl Cell {
 
     /// The settings of the run of this cell with this seed.
     #[must_use]
-    pub fn settings(&self, common: &Settings, seed: u64) -> Settings {
+    pub(crate) fn settings(&self, common: &Settings, seed: u64) -> Settings {
         let mut settings = Settings { seed, ..common.clone() };
         settings.faults.kinds.retain(|kind| *kind != FaultKind::Partition);
         if self.condition == Condition::Partition {
@@ -56,27 +56,12 @@ impl Cell {
 
 /// Whether a strategy has a fanout. A relay sends to all nodes.
 #[must_use]
-pub fn has_fanout(name: &str) -> bool {
+pub(crate) fn has_fanout(name: &str) -> bool {
     let known = Strategy::ALL.into_iter().find(|strategy| strategy.name() == name);
     known.is_none_or(|strategy| match strategy {
         Strategy::Rumor => true,
         Strategy::Relay => false,
     })
-}
-
-/// Runs every cell on `jobs` threads with `seeds` consecutive seeds, starting at the seed in the settings, and returns
-/// the points in cell order. `done` is called after each run; if it returns false, that run is discarded and no further
-/// run starts.
-///
-/// # Errors
-/// The node options are invalid.
-pub fn run(
-    common: &Settings,
-    cells: &[(Cell, Program)],
-    (seeds, jobs): (u64, usize),
-    done: &(dyn Fn() -> bool + Sync),
-) -> Result<Vec<Point>, String> {
-    run_with_details(common, cells, (seeds, jobs), done, &mut Details::default())
 }
 
 /// What the first run of each cell shows beyond its [`Point`].
@@ -87,8 +72,13 @@ pub(crate) struct Details {
     pub messages_per_broadcast: Vec<f64>,
 }
 
-/// Like [`run`], and appends the details of each cell.
-pub(crate) fn run_with_details(
+/// Runs every cell on `jobs` threads with `seeds` consecutive seeds, starting at the seed in the settings, and returns
+/// the points in cell order. `done` is called after each run; if it returns false, that run is discarded and no further
+/// run starts. The details of each cell are appended to `details`.
+///
+/// # Errors
+/// The node options are invalid.
+pub(crate) fn run(
     common: &Settings,
     cells: &[(Cell, Program)],
     (seeds, jobs): (u64, usize),

@@ -16,10 +16,10 @@
 
 mod figures;
 mod files;
-pub mod floors;
+pub(crate) mod floors;
 mod grid;
 mod page;
-pub mod pareto;
+pub(crate) mod pareto;
 mod plots;
 mod spots;
 mod table;
@@ -28,13 +28,11 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
-pub use figures::{Point, Spread};
-pub use files::{csv, json, write_folder};
-pub use grid::{Cell, has_fanout, run};
-pub(crate) use grid::{Details, run_with_details};
-pub use plots::sheets;
-pub use spots::{Spot, spots};
-pub use table::screen;
+pub(crate) use figures::{Point, Spread};
+pub(crate) use files::write_folder;
+pub(crate) use grid::{Cell, Details, has_fanout, run};
+pub(crate) use spots::{Spot, spots};
+pub(crate) use table::screen;
 
 use crate::settings::Settings;
 use crate::sim::Simulated;
@@ -42,7 +40,7 @@ use crate::sim::Simulated;
 /// Whether a run has partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Condition {
+pub(crate) enum Condition {
     /// No partitions.
     Calm,
     /// Jepsen-style partitions start and heal.
@@ -52,7 +50,7 @@ pub enum Condition {
 impl Condition {
     /// The name in tables and files.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Calm => "calm",
             Self::Partition => "partition",
@@ -62,7 +60,7 @@ impl Condition {
 
 /// A completed sweep.
 #[derive(Debug)]
-pub struct Sweep {
+pub(crate) struct Sweep {
     /// The settings that all runs had in common. The faults are those of calm runs.
     pub settings: Settings,
     /// Runs per cell, with consecutive seeds starting at the seed in the settings.
@@ -83,7 +81,7 @@ impl Sweep {
     }
 
     /// The points of one condition, with their indices in [`Sweep::points`].
-    pub fn of(&self, condition: Condition) -> impl Iterator<Item = (usize, &Point)> {
+    pub(crate) fn of(&self, condition: Condition) -> impl Iterator<Item = (usize, &Point)> {
         self.points.iter().enumerate().filter(move |(_, point)| point.cell.condition == condition)
     }
 }

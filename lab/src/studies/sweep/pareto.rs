@@ -5,7 +5,7 @@ use super::{Condition, Point};
 /// Whether each point is on the front: no other point is smaller in one coordinate and no larger in the other. A `None`
 /// is not on the front and dominates nothing.
 #[must_use]
-pub fn front(points: &[Option<(f64, f64)>]) -> Vec<bool> {
+pub(crate) fn front(points: &[Option<(f64, f64)>]) -> Vec<bool> {
     let beats = |a: (f64, f64), b: (f64, f64)| a.0 <= b.0 && a.1 <= b.1 && (a.0 < b.0 || a.1 < b.1);
     let is_beaten = |b: (f64, f64)| points.iter().flatten().any(|a| beats(*a, b));
     points.iter().map(|point| point.is_some_and(|point| !is_beaten(point))).collect()

@@ -17,7 +17,7 @@ type Figure = fn(&Point) -> Option<f64>;
 
 /// All plots that have something to show.
 #[must_use]
-pub fn sheets(sweep: &Sweep) -> Vec<Sheet> {
+pub(crate) fn sheets(sweep: &Sweep) -> Vec<Sheet> {
     let all = [
         cost_sheet(sweep, Latency::Max),
         cost_sheet(sweep, Latency::Median),

@@ -9,7 +9,7 @@ use crate::report::text::{ms, ms_or_none, percent, ratio};
 
 /// A question, and the point that answers it.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Spot {
+pub(crate) struct Spot {
     /// "cheapest inside 3e's limits"
     pub question: String,
     /// The index of the point. `None` if no point answers the question.
@@ -20,7 +20,7 @@ pub struct Spot {
 
 /// The sweet spots of a sweep.
 #[must_use]
-pub fn spots(sweep: &Sweep) -> Vec<Spot> {
+pub(crate) fn spots(sweep: &Sweep) -> Vec<Spot> {
     let mut spots = Vec::new();
     if is_standard(&sweep.settings) && sweep.of(Condition::Calm).next().is_some() {
         spots.extend(GLOMERS.iter().map(|limits| cheapest_inside(sweep, limits)));

@@ -9,7 +9,7 @@ use crate::report::text::{NONE, grouped, percent, plural, ratio, wrap};
 
 /// Renders the terminal summary of a sweep at this width.
 #[must_use]
-pub fn screen(sweep: &Sweep, width: u16) -> String {
+pub(crate) fn screen(sweep: &Sweep, width: u16) -> String {
     let mut out = String::new();
     for condition in [Condition::Calm, Condition::Partition] {
         let points: Vec<&Point> = sweep.of(condition).map(|(_, point)| point).collect();

@@ -1,5 +1,7 @@
 use rumormill_core::Config;
 
+use super::files::{csv, json};
+use super::plots::sheets;
 use super::*;
 use crate::settings::{FaultKind, SECOND};
 use crate::sim::Program;
@@ -21,7 +23,7 @@ fn cells() -> Vec<(Cell, Program)> {
 }
 
 fn sweep(jobs: usize) -> Sweep {
-    let points = run(&settings(), &cells(), (2, jobs), &|| true).unwrap();
+    let points = run(&settings(), &cells(), (2, jobs), &|| true, &mut Details::default()).unwrap();
     Sweep { settings: settings(), seeds: 2, command: "rumormill-lab sweep".to_owned(), points, counter: None }
 }
 
@@ -33,8 +35,10 @@ fn output_does_not_depend_on_the_thread_count() {
     assert_eq!(json(&one).unwrap(), json(&three).unwrap());
     assert_eq!(screen(&one, 100), screen(&three, 100));
 
-    let other =
-        Sweep { points: run(&Settings { seed: 8, ..settings() }, &cells(), (2, 1), &|| true).unwrap(), ..sweep(1) };
+    let other = Sweep {
+        points: run(&Settings { seed: 8, ..settings() }, &cells(), (2, 1), &|| true, &mut Details::default()).unwrap(),
+        ..sweep(1)
+    };
     assert_ne!(csv(&one), csv(&other));
 }
 
@@ -151,7 +155,7 @@ fn every_run_must_meet_a_limit() {
 #[test]
 fn workload_without_sets_reports_convergence() {
     let settings = Settings { workload: crate::settings::Workload::PnCounter, ..settings() };
-    let points = run(&settings, &cells()[..2], (1, 1), &|| true).unwrap();
+    let points = run(&settings, &cells()[..2], (1, 1), &|| true, &mut Details::default()).unwrap();
     assert!(points.iter().all(|point| point.true_max_ms.is_none() && point.max_ms().is_some()), "{points:?}");
     let sweep = Sweep { settings, seeds: 1, command: String::new(), points, counter: None };
     assert!(screen(&sweep, 100).contains("all equal"));
