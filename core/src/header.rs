@@ -14,7 +14,7 @@ pub struct Header<'a> {
     pub ranked: bool,
     /// `inc`: the sender's incarnation.
     pub incarnation: u64,
-    /// Present in messages of feature level 1 or higher.
+    /// Present in the messages of the keyspace.
     pub level: Option<LevelHeader>,
     /// The delivery control fields of strategy `relay`.
     pub control: Option<Control>,
@@ -41,10 +41,10 @@ pub struct Header<'a> {
     pub number: Option<i64>,
 }
 
-/// The header fields that feature level 1 adds. Nodes of earlier versions reject a message that has them.
+/// The header fields that the keyspace adds. The plain map rejects a message that has them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LevelHeader {
-    /// The sender's feature level, at least 1.
+    /// The sender's feature level. It is 2, except that version 0.1.12 can send 1.
     pub level: u8,
     /// The sender's wall clock in milliseconds since 1970; 0 if it has none.
     pub wall_ms: u64,
@@ -64,7 +64,7 @@ pub struct Probe {
 /// The kinds of [`Probe`]. The discriminants are the codes on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeKind {
-    /// Tells a node at level 0 that the cluster has switched.
+    /// Makes a node of version 0.1.12 switch to the keyspace.
     Hello = 1,
     /// Asks whether the receiver has applied all dots in the digest.
     CheckIn = 2,

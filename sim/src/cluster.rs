@@ -479,6 +479,8 @@ impl<N: Machine> Cluster<N> {
             Fate::NotRecovered(why) => panic!("{} cannot recover from its disk: {why}", self.roster.ids()[at]),
             // With membership changes, the receiver may not know the sender yet.
             Fate::Refused(Rejected::Stranger) if self.members_change => self.drain(at),
+            // Members that are converted one by one have different protocols meanwhile.
+            Fate::Refused(Rejected::OtherProtocol) => self.drain(at),
             Fate::Refused(why) => {
                 panic!("{} refused ({why:?}): {}", self.roster.ids()[at], String::from_utf8_lossy(line))
             }

@@ -8,6 +8,10 @@ pub(crate) const EXAMPLE: &str =
 
 pub(crate) const TOO_LONG: &str = "the line is too long; shorten it, or raise --max-line-bytes";
 
+const OTHER_PROTOCOL: &str = "the sender has the other protocol, so the two nodes exchange no data; start all nodes with \
+    --feature-level 2, or all without it. A cluster of version 0.1.12 that is held below level 2 must switch to it on \
+    0.1.12 first";
+
 /// Some editors and shells prepend this to their output.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -29,6 +33,7 @@ pub(crate) fn explain(why: Rejected, line: &[u8]) -> &'static str {
         }
         Rejected::Misdelivered => r#"the message is not for this node; set "dest" to the "node_id" of init"#,
         Rejected::Stranger => r#"the gossip is not from a peer; set "src" to another of the "node_ids" of init"#,
+        Rejected::OtherProtocol => OTHER_PROTOCOL,
         // No input of this process causes the other rejections.
         _ => why.reason(),
     }

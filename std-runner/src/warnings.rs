@@ -17,16 +17,30 @@ pub(crate) struct Warnings {
     has_logged_example: bool,
     /// Whether the hint to pass `--workload` has been logged.
     has_logged_guess: bool,
+    /// Whether a peer with the other protocol has been logged.
+    has_logged_split: bool,
 }
 
 impl Warnings {
     pub(crate) fn new(incarnation: u64) -> Self {
-        Self { limit: RateLimit::default(), incarnation, has_logged_example: false, has_logged_guess: false }
+        Self {
+            limit: RateLimit::default(),
+            incarnation,
+            has_logged_example: false,
+            has_logged_guess: false,
+            has_logged_split: false,
+        }
     }
 
     /// Logs a rejected line. Before `init`, retries without a byte order mark and logs an example for the user.
     #[cold]
     pub(crate) fn handle_rejected(&mut self, node: &mut Node<impl Application>, now: Now, why: Rejected, line: &[u8]) {
+        // The rate limit could hide this one, and the default level of warnings understates a split cluster.
+        if why == Rejected::OtherProtocol && !self.has_logged_split {
+            self.has_logged_split = true;
+            tracing::error!("a peer's message was rejected: {}", explain(why, line));
+            return;
+        }
         if node.member().is_some() {
             self.log_rejection(why, line);
             return;

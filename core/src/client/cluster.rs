@@ -40,7 +40,7 @@ fn set_members<S: Application>(
 
     let mut scratch = Id::new();
     let me = parse_own_id(message, limits, &mut scratch)?;
-    members.finish(me).map_err(|why| not_a_cluster(why, limits))
+    members.finish(me).and_then(|()| members.check_len(limits.nodes)).map_err(|why| not_a_cluster(why, limits))
 }
 
 /// Calls `visit` for each id in `node_ids`.

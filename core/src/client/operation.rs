@@ -34,7 +34,7 @@ pub enum Operation<'a> {
         key: Value<'a>,
         /// The value.
         value: Value<'a>,
-        /// Milliseconds until the key expires, or `None` to keep it. Feature level 0 rounds up to seconds.
+        /// Milliseconds until the key expires, or `None` to keep it. The plain map rounds up to seconds.
         ttl_ms: Option<u64>,
     },
     /// Deletes a key, whether or not it exists on this node.
@@ -74,7 +74,7 @@ pub enum Operation<'a> {
         set: &'a str,
     },
     /// Adds to a named counter's current window, or opens a window that expires after `ttl_ms` with all that was added
-    /// to it. Needs feature level 1.
+    /// to it. Needs the keyspace.
     #[cfg(feature = "alloc")]
     CounterAddWithTtl {
         /// The counter's name.
@@ -117,8 +117,8 @@ pub enum OperationErrorKind {
     Removed,
     /// The write was rolled back before it became durable because the node started a new epoch. It is safe to retry.
     RolledBack,
-    /// The write needs feature level 1.
-    FeatureLevel,
+    /// The write needs the keyspace, and this node has the plain map.
+    NeedsKeyspace,
     /// The key is a hash, a set or binary, and this interface has only integers and text.
     WrongType,
     /// The request is invalid in another way, which the error's message explains.
@@ -188,7 +188,7 @@ impl OperationError {
             WriteError::ClockAhead | WriteError::EndOfTime => OperationErrorKind::EndOfTime,
             WriteError::Removed => OperationErrorKind::Removed,
             #[cfg(feature = "alloc")]
-            WriteError::NeedsLevel1 => OperationErrorKind::FeatureLevel,
+            WriteError::NeedsKeyspace => OperationErrorKind::NeedsKeyspace,
             #[cfg(feature = "alloc")]
             WriteError::TransactionTooLarge | WriteError::TransactionTooLargeToLog => {
                 OperationErrorKind::TransactionTooLarge

@@ -83,7 +83,9 @@ impl Problem {
             WriteError::Row(_) | WriteError::Impostor => Self::Full(Bound::Rows(limits.rows)),
             WriteError::Removed => Self::REMOVED,
             #[cfg(feature = "alloc")]
-            WriteError::NeedsLevel1 => Self::unavailable("this write needs feature level 1"),
+            WriteError::NeedsKeyspace => {
+                Self::unavailable("this write needs the keyspace; start all members with feature level 2")
+            }
             #[cfg(feature = "alloc")]
             WriteError::TransactionTooLarge => Self::unavailable("the transaction writes more than 64 MiB; split it"),
             #[cfg(feature = "alloc")]

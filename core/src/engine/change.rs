@@ -105,7 +105,7 @@ impl<S: Product> Engine<S> {
         Ok(written)
     }
 
-    /// Writes a value that expires. Level 0 rounds the TTL up to seconds. The stored value is built in `scratch`.
+    /// Writes a value that expires. The plain map rounds the TTL up to seconds. The stored value is built in `scratch`.
     /// Returns the change and its timestamp in microseconds.
     pub(crate) fn write_with_ttl(
         &mut self,
@@ -128,7 +128,7 @@ impl<S: Product> Engine<S> {
         Ok(written)
     }
 
-    /// Level 0 stores a TTL in whole seconds.
+    /// The plain map stores a TTL in whole seconds.
     #[inline(always)]
     fn storable_ttl_ms(&self, ttl_ms: u64) -> u64 {
         if self.uses_keyspace() { ttl_ms } else { ttl_ms.div_ceil(1_000).saturating_mul(1_000) }

@@ -2,7 +2,7 @@
 //!
 //! - Each key has a single writer, so its last write is correct whatever the clocks say.
 //! - A deletion has the timestamp of the write that it saw, so a concurrent addition wins.
-//! - At feature level 1 a reset writes an offset for each part instead of deleting it. A concurrent addition then
+//! - With the keyspace a reset writes an offset for each part instead of deleting it. A concurrent addition then
 //!   survives without bringing back what its writer had counted before.
 
 use super::Engine;
@@ -95,7 +95,7 @@ impl<S: Product> Engine<S> {
         i128::from(total) - i128::from(stored)
     }
 
-    /// The key of the part that this node adds to from feature level 1 on.
+    /// The key of the part that this node adds to with the keyspace.
     fn open_keyspace_part(&mut self, name: &str, now: Instant) -> Result<KeyText, WriteError> {
         let map = &self.replica.store.map;
         let open = map.open_part(name, self.replica.causality.members.id(self.me()));

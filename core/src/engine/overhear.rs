@@ -23,7 +23,7 @@ impl<S: Product> Engine<S> {
             return Err(Stranger);
         };
 
-        // From feature level 1 on, the entries that a node may receive depend on its check-in with the sender.
+        // With the keyspace, the entries that a node may receive depend on its check-in with the sender.
         let uses_keyspace = self.uses_keyspace() || message.header.level.is_some();
         if uses_keyspace {
             return Ok(());

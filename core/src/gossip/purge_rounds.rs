@@ -1,4 +1,4 @@
-//! GC rounds at feature level 0. They determine which tombstones can be purged while continuous writes keep the cluster
+//! GC rounds with the plain map. They determine which tombstones can be purged while continuous writes keep the cluster
 //! from converging.
 //!
 //! All members go through *rounds* together. A node finishes a round when it has everything that each member had at the

@@ -11,7 +11,7 @@ pub(super) enum Timer {
     AutoStart,
     /// Moves this node to a higher incarnation. Armed while such a bump is pending.
     Incarnation,
-    /// Lets the engine expire keys at feature level 0. The engine arms and stops it.
+    /// Lets the engine expire keys with the plain map. The engine arms and stops it.
     Expiry,
     /// Repeats the polls after a diskless restart. Armed while the node is polling, unless it has given up until the
     /// next answer.

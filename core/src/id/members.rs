@@ -86,6 +86,30 @@ impl<S: Storage> Members<S> {
         done
     }
 
+    /// Like [`Members::set`], for a cluster of at most `max` members.
+    #[inline(always)]
+    pub(crate) fn set_within<'a>(
+        &mut self,
+        max: usize,
+        me: &str,
+        ids: impl Iterator<Item = &'a str>,
+    ) -> Result<(), NotACluster> {
+        self.set(me, ids)?;
+
+        let checked = self.check_len(max);
+        if checked.is_err() {
+            self.clear();
+        }
+        checked
+    }
+
+    /// Checks the number of members. A full table does not enforce `max` in the keyspace, whose tables also have space
+    /// for the names of former members.
+    #[inline(always)]
+    pub(crate) fn check_len(&self, max: usize) -> Result<(), NotACluster> {
+        if S::ADJUSTABLE && self.len() > max { Err(NotACluster::TooMany) } else { Ok(()) }
+    }
+
     fn fill<'a>(&mut self, me: &str, ids: impl Iterator<Item = &'a str>) -> Result<(), NotACluster> {
         for id in ids {
             self.add(id)?;

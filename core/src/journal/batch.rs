@@ -2,7 +2,7 @@
 
 use super::places::Places;
 use super::record::Writer;
-use super::{Batch, Clocks, InFlight, Incarnation, Journal, VERSION, keyspace};
+use super::{Batch, Clocks, InFlight, Incarnation, Journal, keyspace, version};
 use crate::causality::{Causality, Range, RowId, Rows};
 use crate::output::{Sink, SinkFull};
 use crate::replicated::{Product, Replica};
@@ -20,7 +20,7 @@ struct Written {
 
 impl<S: Product> Journal<S> {
     /// Writes the next batch: the incarnation if it is new, the local changes, and as much unsaved state as fits.
-    /// `clocks` are present from feature level 1 on. The bounds of each local one of the `transactions` follow its
+    /// `clocks` are present with the keyspace. The bounds of each local one of the `transactions` follow its
     /// changes, and a checkpoint ends with the bounds of all. O(batch length + non-dormant rows).
     ///
     /// # Errors
@@ -131,7 +131,7 @@ impl<S: Product> Journal<S> {
     ) {
         if self.next_batch_starts_checkpoint() {
             let members = &replica.causality.members;
-            let version = VERSION + u64::from(replica.store.map.feature_level());
+            let version = version(replica.store.map.uses_keyspace());
             writer.cluster(version, members.id(members.me()), members.listed(), members.all().take(members.listed()));
 
             self.places = Places::of(replica);

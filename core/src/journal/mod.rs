@@ -28,7 +28,7 @@ use crate::time::Instant;
 
 use places::Places;
 pub use record::{
-    Clock, Clocks, Entries, Ids, Incarnation, Record, Records, RowName, VERSION, VERSION_LEVEL_1, VERSION_LEVEL_2,
+    Clock, Clocks, Entries, Ids, Incarnation, KEYSPACE_VERSION, PLAIN_VERSION, Record, Records, RowName, version,
 };
 
 /// Maximum delay before a peer's change is written, in milliseconds. A local change causes an earlier write.

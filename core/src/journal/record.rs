@@ -7,12 +7,16 @@ use crate::causality::Entry;
 use crate::causality::packed::{Unpacker, VARINT_MAX, pack, varint};
 use crate::output::{Sink, SinkFull};
 
-/// The record version at feature level 0. A node refuses a log whose version it does not support.
-pub const VERSION: u64 = 1;
-/// The record version at feature level 1. It adds clocks, deadlines and marks beyond the frontier.
-pub const VERSION_LEVEL_1: u64 = 2;
-/// The record version at feature level 2. It adds holes.
-pub const VERSION_LEVEL_2: u64 = 3;
+/// The record version of the plain map. A node refuses a log whose version it does not support.
+pub const PLAIN_VERSION: u64 = 1;
+/// The record version of the keyspace. Version 2, which it still reads, added clocks, deadlines and marks beyond the
+/// frontier. This one adds holes.
+pub const KEYSPACE_VERSION: u64 = 3;
+
+/// The record version that a node writes, which is also the highest one that it reads.
+pub const fn version(uses_keyspace: bool) -> u64 {
+    if uses_keyspace { KEYSPACE_VERSION } else { PLAIN_VERSION }
+}
 
 /// The first byte of each record.
 const CLUSTER: u8 = 1;
@@ -95,7 +99,7 @@ pub enum Record<'r> {
     Nodes(Ids<'r>),
     /// An incarnation started, or its clock advanced.
     Incarnation(Incarnation),
-    /// Part of every batch at feature level 1, before all entries.
+    /// Part of every batch with the keyspace, before all entries.
     Clock(Clock),
     /// A dot beyond the frontier of its row was applied.
     Marked {

@@ -9,11 +9,11 @@ use crate::time::{Instant, Now};
 /// # Copies on other members
 impl<S: Application> Member<S> {
     /// Whether this node has caught up with `member` at least once since this node started, that is, stored everything
-    /// that the member had at the time. At feature level 1 the node must also have dropped the values that the member
+    /// that the member had at the time. With the keyspace the node must also have dropped the values that the member
     /// knew to be deleted. A driver that knows which members are reachable can use this to decide whether the node is
     /// ready; a device uses [`Member::may_overwrite`].
     ///
-    /// The member may be out of range. At feature level 1 or with more than 256 members, such a member counts
+    /// The member may be out of range. With the keyspace or with more than 256 members, such a member counts
     /// only while it [agrees](crate::Standing::agrees).
     #[must_use]
     pub fn has_caught_up_with(&self, member: NodeIndex) -> bool {

@@ -19,6 +19,9 @@ pub enum Rejected {
     Misdelivered,
     /// Gossip arrived from a node outside the cluster. The sender is misconfigured or hostile.
     Stranger,
+    /// Gossip arrived from a node with the other protocol: see [`Options::feature_level`](crate::Options::feature_level).
+    /// The two nodes exchange no data until both have the same one, so the driver must report this.
+    OtherProtocol,
     /// A request or reply arrived where only gossip is accepted. The sender is faulty or hostile.
     NotGossip,
     /// Driver bug: the reply to the previous line has not been polled. The line was not read.
@@ -36,6 +39,7 @@ impl Rejected {
             Self::Unanswerable => "it has no valid src or msg_id to reply to",
             Self::Misdelivered => "it is for another node",
             Self::Stranger => "it is a message between nodes, and its sender is no other member of the cluster",
+            Self::OtherProtocol => "its sender has another feature_level; give all members 0, or all 2",
             Self::NotGossip => "it is not a peer message; only those are accepted here",
             Self::ReplyPending => "the previous line's reply was not polled",
             Self::Recovering => "the node is loading its data",
@@ -50,6 +54,7 @@ impl core::fmt::Display for Rejected {
             Self::Unanswerable
             | Self::Misdelivered
             | Self::Stranger
+            | Self::OtherProtocol
             | Self::NotGossip
             | Self::ReplyPending
             | Self::Recovering => f.write_str(self.reason()),
@@ -192,7 +197,7 @@ impl UpdateError {
             WriteError::Row(_) | WriteError::Impostor => Self::NoRow,
             WriteError::Removed => Self::Removed,
             #[cfg(feature = "alloc")]
-            WriteError::NeedsLevel1 => Self::Unreadable,
+            WriteError::NeedsKeyspace => Self::Unreadable,
             #[cfg(feature = "alloc")]
             WriteError::TransactionTooLarge | WriteError::TransactionTooLargeToLog => Self::TransactionTooLarge,
         }

@@ -28,7 +28,7 @@ impl<S: Application> Member<S> {
         self.engine.counter(name)
     }
 
-    /// Resets a counter. Additions that are concurrent with the reset survive. At feature level 0, such an addition
+    /// Resets a counter. Additions that are concurrent with the reset survive. With the plain map, such an addition
     /// also restores everything that the same node added before the reset. Returns the dot of the last change, or
     /// `None` if there was nothing to delete.
     ///
@@ -75,7 +75,7 @@ impl<S: Application> Member<S> {
     /// Writes a key that expires after `ttl_s` seconds unless it is written again. Readers that are unaware of TTLs see
     /// an ordinary key.
     ///
-    /// At feature level 1 the TTL is a deadline on all nodes, and survives restarts. At level 0 each node counts from
+    /// With the keyspace the TTL is a deadline on all nodes, and survives restarts. With the plain map each node counts from
     /// the moment it received the write or restarted; the key lasts up to half a second longer, or 2 to 6 seconds if
     /// its writer is down.
     ///

@@ -2,7 +2,7 @@
 
 use super::{Member, Rejected};
 use crate::client::{Answer, Application, Context, Problem};
-use crate::engine::Stranger;
+use crate::engine::{Dropped, Stranger};
 use crate::id::Id;
 use crate::replicated::Lane;
 use crate::time::Now;
@@ -74,7 +74,10 @@ impl<S: Application> Member<S> {
         message: Received<'m, L>,
     ) -> Result<(), Rejected> {
         let lane = if kind == Kind::Replicate { Lane::Tick } else { Lane::Push };
-        self.engine.receive(now, src, lane, message).map_err(|Stranger| Rejected::Stranger)?;
+        self.engine.receive(now, src, lane, message).map_err(|dropped| match dropped {
+            Dropped::Stranger => Rejected::Stranger,
+            Dropped::OtherProtocol => Rejected::OtherProtocol,
+        })?;
         self.measure_convergence(now.at);
         Ok(())
     }

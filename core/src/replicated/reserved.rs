@@ -10,7 +10,7 @@
 //! | an element of a set | `¦s` set `¦` element `¦` writer | 1 |
 //! | a key that expires | the key itself | `¦x30s` and the text, or `¦x30i` and the integer; `¦x250ms…` in milliseconds |
 //!
-//! A writer is a row name, such as `n1@7`. At feature level 1, a counter's writer may end in `¦` and a number. Each key
+//! A writer is a row name, such as `n1@7`. With the keyspace, a counter's writer may end in `¦` and a number. Each key
 //! has a single writer, so its last write is correct regardless of clocks. This module only defines the format; the
 //! engine writes and deletes the keys.
 
@@ -81,7 +81,7 @@ pub enum ReservedKey<'a> {
     /// A reserved key that this version does not know.
     Unknown,
     /// What a reset has subtracted from the [`ReservedKey::Counter`] with the same name and writer. Exists at feature
-    /// level 1 only.
+    /// the keyspace only.
     CounterOffset {
         /// The name of the counter.
         name: &'a str,

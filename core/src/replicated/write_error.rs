@@ -24,9 +24,9 @@ pub enum WriteError {
     InvalidEntry,
     /// This node is leaving the cluster or was removed from it.
     Removed,
-    /// Typed keys need feature level 1.
+    /// Typed keys need the keyspace.
     #[cfg(feature = "alloc")]
-    NeedsLevel1,
+    NeedsKeyspace,
     /// A transaction exceeds [`TRANSACTION_BYTES_MAX`](crate::typed::TRANSACTION_BYTES_MAX).
     #[cfg(feature = "alloc")]
     TransactionTooLarge,
@@ -70,7 +70,7 @@ impl WriteError {
             Self::Removed => Refused::Full(Bound::Own(&Self::REMOVED)),
             Self::TooLong | Self::InvalidEntry => Refused::Unreadable,
             #[cfg(feature = "alloc")]
-            Self::NeedsLevel1 | Self::TransactionTooLarge | Self::TransactionTooLargeToLog => Refused::Unreadable,
+            Self::NeedsKeyspace | Self::TransactionTooLarge | Self::TransactionTooLargeToLog => Refused::Unreadable,
         }
     }
 }

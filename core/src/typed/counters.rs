@@ -18,12 +18,11 @@ impl<S: Product> Transaction<'_, S> {
         self.add(&self.open(key), Decimal::integer(delta)).map(|sum| sum.whole as i64)
     }
 
-    /// Like [`Transaction::increment`], for any number. Needs feature level 2.
+    /// Like [`Transaction::increment`], for any number.
     ///
     /// # Errors
     /// The key is not a number, or the sum would exceed ±10²¹.
     pub fn increment_decimal(&mut self, key: &Key<'_>, delta: Decimal) -> Result<Decimal, TypeError> {
-        self.require_level_2()?;
         self.add(&self.open(key), delta)
     }
 

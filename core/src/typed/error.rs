@@ -15,8 +15,6 @@ pub enum TypeError {
     NotANumber,
     /// The decimal would exceed ±10²¹.
     OutOfRange,
-    /// The write needs feature level 2.
-    FeatureLevel,
     /// The index of a large collection does not fit into the free memory.
     OutOfMemory,
 }
@@ -30,10 +28,6 @@ impl core::fmt::Display for TypeError {
             Self::NotANumber => "the value is not a number",
             Self::OutOfRange => "a decimal must stay between -1e21 and 1e21",
             Self::OutOfMemory => "the index of the collection does not fit into the free memory",
-            Self::FeatureLevel => {
-                "sorted sets, field counters and decimals need feature level 2, which starts when every member is \
-                 reachable, runs version 0.1.3 or later and allows that level"
-            }
         })
     }
 }

@@ -162,7 +162,7 @@ struct Target {
 
 impl<S: Product> Transaction<'_, S> {
     /// Adds to a field of a hash, and returns the sum. A missing key or field counts as 0. Concurrent increments all
-    /// count. Needs feature level 2.
+    /// count.
     ///
     /// # Errors
     /// The key is not a hash, the field is not an integer, or the sum would overflow.
@@ -180,7 +180,6 @@ impl<S: Product> Transaction<'_, S> {
         name: &[u8],
         delta: Decimal,
     ) -> Result<Decimal, TypeError> {
-        self.require_level_2()?;
         let key = &self.open(key);
         let name = &Name::of(name);
         let resolved = self.resolve(key, Kind::Hash)?;
@@ -199,12 +198,11 @@ impl<S: Product> Transaction<'_, S> {
     }
 
     /// Adds to the score of a member of a sorted set, and returns the sum. A missing key or member counts as 0.
-    /// Concurrent increments all count. Needs feature level 2.
+    /// Concurrent increments all count.
     ///
     /// # Errors
     /// The key is not a sorted set, or the sum would be NaN.
     pub fn increment_score(&mut self, key: &Key<'_>, name: &[u8], delta: f64) -> Result<f64, TypeError> {
-        self.require_level_2()?;
         let key = &self.open(key);
         let name = &Name::of(name);
         let resolved = self.resolve(key, Kind::SortedSet)?;

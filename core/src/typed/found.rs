@@ -93,7 +93,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         self.resolved.merged().last().unwrap_or(&self.resolved.newest).id.stamp_us
     }
 
-    /// When the key expires, in milliseconds since 1970. It is never in the past. At feature level 0, which has no
+    /// When the key expires, in milliseconds since 1970. It is never in the past. With the plain map, which has no
     /// deadlines, the whole TTL is assumed to remain.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<u64> {

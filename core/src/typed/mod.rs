@@ -1,8 +1,8 @@
 //! Typed keys: binary-safe strings, counters, hashes, sets and sorted sets, each with an optional deadline.
 //!
 //! Read them through [`Member::keys`](crate::Member::keys), and write them in a [`Transaction`] through
-//! [`Member::transact`](crate::Member::transact). Writes need feature level 1, and decimals, field counters and sorted
-//! sets level 2. The plain keys of the store are the strings of database 0.
+//! [`Member::transact`](crate::Member::transact). Writes need [the keyspace](crate::Options::feature_level). The plain
+//! keys of the store are the strings of database 0.
 //!
 //! Everything is an entry of the last-writer-wins map. A *generation* is one lifetime of a key. Setting a string starts
 //! one with a *root*, which is the plain key. The first increment, field or member of a missing key starts one with a
@@ -11,9 +11,8 @@
 //! 1. Parts count only while their root or head exists. Deleting that entry ends the generation, including updates in
 //!    flight, so a renewal never undoes a deletion.
 //! 2. Concurrent generations merge, newest first. The newest sets the type. Older ones join until the type differs or a
-//!    root has been taken; an older root joins only if it is an integer, or at level 2 any number. Counters sum, members
-//!    unite, and the newest value of a field wins.
-//!    The remaining generations lose, and every node that sees one deletes it.
+//!    root has been taken; an older root joins only if it is a number. Counters sum, members unite, and the newest
+//!    value of a field wins. The remaining generations lose, and every node that sees one deletes it.
 //! 3. Updates go to the newest generation.
 //! 4. Each generation expires separately. An expired or empty generation is only hidden, because a later deadline or a
 //!    member may still arrive. A write that starts a generation deletes the expired ones, except that a sorted set

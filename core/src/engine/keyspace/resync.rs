@@ -223,7 +223,7 @@ impl<S: Product> Context<'_, S> {
         if self.replica.store.map.hidden() == 0 { self.state.resync.latest } else { 0 }
     }
 
-    /// Marks a peer as reachable after a level 1 message from it.
+    /// Marks a peer as reachable after a message from it.
     pub(super) fn note_heard(&mut self, from: NodeIndex) {
         self.note_reachable(from);
         self.state.inquiry.note_heard(from);

@@ -177,7 +177,7 @@ impl<S: Product> Engine<S> {
         now: Instant,
     ) -> Result<(), WriteError> {
         if !self.uses_keyspace() {
-            return Err(WriteError::NeedsLevel1);
+            return Err(WriteError::NeedsKeyspace);
         }
         // Staged changes can be taken back, and a single change fails as a whole.
         if self.replica.is_staging() || overlay.pending_len() == 1 {
@@ -294,7 +294,7 @@ impl<S: Product> Engine<S> {
         created_us
     }
 
-    /// [`Engine::write_key`] from feature level 1 on, where a key may have heads.
+    /// [`Engine::write_key`] with the keyspace, where a key may have heads.
     #[inline(never)]
     pub(in crate::engine) fn write_keyspace_key(
         &mut self,

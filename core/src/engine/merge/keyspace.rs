@@ -65,7 +65,7 @@ impl<'m, L: Lists<'m>> Reading<'_, 'm, L> {
 }
 
 impl<S: Product> Engine<S> {
-    /// [`Engine::merge`] from feature level 1 on.
+    /// [`Engine::merge`] with the keyspace.
     #[cfg_attr(feature = "fast", inline(always))]
     #[cfg_attr(not(feature = "fast"), inline)]
     pub(super) fn merge_with_keyspace<'m, L: Lists<'m>>(

@@ -80,7 +80,7 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
         self.write_with_keyspace_notes(superseded, None, None)
     }
 
-    /// Writes a skip and an entry with the notes of feature level 1.
+    /// Writes a skip and an entry with the notes of the keyspace.
     pub(super) fn write_with_keyspace_notes(
         &mut self,
         superseded: u64,

@@ -1,8 +1,8 @@
-//! The methods of a member that need feature level 1 or 2.
+//! The methods of a member that need the keyspace.
 
 // The page of `Member` shows typed keys first. The blank line keeps rustfmt from sorting the modules.
 #[cfg(feature = "alloc")]
 mod transact;
 
 mod confirm;
-mod level;
+mod status;

@@ -10,7 +10,7 @@
 //! | head of a field | the head's key, `f` timestamp writer 0, and the name as above | the first increment |
 //! | increment of a field | the same, with its own writer for 0 | that writer's total; for a score, added to its base |
 //!
-//! The last two rows, `z` and totals with a decimal point need feature level 2. An increment of a field's root has the
+//! An increment of a field's root has the
 //! root's timestamp and writer 0.
 //!
 //! Numbers in keys have a fixed number of base 32 digits. The parts of a root use the key that a head with the root's
@@ -47,7 +47,7 @@ pub enum Kind {
     Hash,
     /// A set of strings.
     Set,
-    /// A set of strings, each with a score. Needs feature level 2.
+    /// A set of strings, each with a score.
     SortedSet,
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct EntryCursor {
 }
 
 impl<S: Storage> LwwMap<S> {
-    /// Decodes a key of the wire, the log or the text API. At feature level 0 all keys are opaque.
+    /// Decodes a key of the wire, the log or the text API. With the plain map all keys are opaque.
     #[inline(always)]
     pub(crate) fn entry_id<'k>(&self, key: Value<'k>) -> EntryId<'k> {
         let part = match key {

@@ -51,7 +51,7 @@ impl Usage {
 /// How typed keys and binary values are charged. Either depends only on the entries, so replicas agree on what fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Measure {
-    /// As version 0.1.2 stores them: each head and part is an entry with its whole key, and binary values are in base64.
+    /// As text: each head and part is an entry with its whole key, and binary values are in base64.
     TextForm,
     /// As they are stored: a generation is one entry with its key, and its head and parts are only bytes.
     Packed,

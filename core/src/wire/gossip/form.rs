@@ -60,7 +60,7 @@ pub trait Form {
     const IS_LINE: bool;
     /// The framing overhead that [`Writer`](super::Writer) reserves for each part.
     const FRAMING: Framing;
-    /// The additional bytes of a message at feature level 1.
+    /// The additional bytes of a message with the keyspace.
     const LEVEL: LevelBytes;
 
     /// The maximum sizes of the mandatory parts.

@@ -1,4 +1,4 @@
-//! Notes: items of a chunk that annotate the items after them and take no dot. They exist from feature level 1 on.
+//! Notes: items of a chunk that annotate the items after them and take no dot. Only the keyspace has them.
 
 use super::super::chunks::RawEntry;
 use crate::causality::{Arg, Entry};
@@ -10,7 +10,7 @@ pub enum Note {
     Remaining(u64),
     /// Skips of this chunk up to this dot may hide deletions whose tombstones the sender no longer stores.
     Horizon(u64),
-    /// The sender does not know whether the dots of the next skip are dead. Feature level 2.
+    /// The sender does not know whether the dots of the next skip are dead.
     Hole,
 }
 

@@ -73,10 +73,10 @@ pub struct Framing {
     pub skip: usize,
 }
 
-/// The maximum number of bytes that feature level 1 adds to a message.
+/// The maximum number of bytes that the keyspace adds to a message.
 #[derive(Clone, Copy, Debug)]
 pub struct LevelBytes {
-    /// The additional header bytes, including the GC watermark, which is mandatory at this level.
+    /// The additional header bytes, including the GC watermark, which the keyspace always sends.
     pub header: usize,
     /// The notes before one entry.
     pub notes: usize,

@@ -35,7 +35,7 @@ impl<F: Form> SizeLimit<F> {
         Self { limit, sizes: F::sizes(limits, relay), form: PhantomData }
     }
 
-    /// Also reserves space for the header fields and the notes of feature level 1.
+    /// Also reserves space for the header fields and the notes of the keyspace.
     #[must_use]
     pub fn with_level(mut self) -> Self {
         self.sizes.must += F::LEVEL.total();

@@ -28,7 +28,7 @@ const ABSENT: usize = 2;
 const LINKS: Links =
     Links { delay: Delay::Uniform { least_us: 500, most_us: 20_000 }, loss: 0.05, duplicates: 0.05, ..CALM };
 const BUDGET: StoreBudget =
-    StoreBudget { bytes: 60_000, headroom: 2_000, entry_bytes: 120, key_copies: 2, value_copies: 1 };
+    StoreBudget { bytes: 60_000, headroom: 2_000, entry_bytes: 100, key_copies: 1, value_copies: 1 };
 
 const SAMPLES: [Sample; 6] = [
     Sample { level: 1, is_durable: true, is_service: false },
@@ -139,7 +139,6 @@ impl Run {
             self.with(at, |member, _| {
                 member.report_all_deletions();
                 member.set_store_budget(BUDGET);
-                member.set_level_2_budget(StoreBudget { entry_bytes: 100, key_copies: 1, ..BUDGET });
             });
         }
 

@@ -1,4 +1,4 @@
-//! The stages through which an entry passes at feature level 1.
+//! The stages through which an entry passes with the keyspace.
 
 /// The deadline of an entry that does not expire.
 #[cfg(feature = "alloc")]

@@ -56,17 +56,8 @@ impl<S: Storage> LwwMap<S> {
         let version = self.keyspace_reader().map_or(0, |reader| reader.packed.page_version);
         match found {
             Some((at, offset)) => Position { generation, at: Some(at), offset, version },
-            None => Position { generation, at: self.unpacked(id), offset: 0, version },
+            None => Position { generation, at: None, offset: 0, version },
         }
-    }
-
-    /// The slot of a head or a part that was stored as an opaque key at feature level 0.
-    #[inline]
-    fn unpacked(&self, id: &EntryId<'_>) -> Option<u32> {
-        if !self.reserved.as_deref()?.has_unpacked {
-            return None;
-        }
-        id.with_text(|key| self.find_slot(key))
     }
 
     /// The entry at a cursor, even if it is hidden.

@@ -45,7 +45,7 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// Keeps `text` for as long as the borrow of the map. Empty at feature level 0, which computes nothing.
+    /// Keeps `text` for as long as the borrow of the map. Empty with the plain map, which computes nothing.
     pub(crate) fn cache_text(&self, text: String) -> &str {
         let Some(mut node) = self.lifetimes.as_deref().map(|lifetimes| &lifetimes.text_cache) else { return "" };
         let mut hash = self.secret_hash(Value::Text(&text));

@@ -25,7 +25,7 @@ pub(crate) struct Walk<'a, S: Storage> {
 }
 
 impl<S: Storage> LwwMap<S> {
-    /// Starts at the first entry of a row after a sequence number. `None` at feature level 0, which stores only text.
+    /// Starts at the first entry of a row after a sequence number. `None` with the plain map, which stores only text.
     #[inline]
     pub(crate) fn walk_keyspace(&self, row: RowId, after: u64) -> Option<Walk<'_, S>> {
         let mut later_parts = self.keyspace_reader()?.packed.row_after(row.0, after);

@@ -1,4 +1,4 @@
-//! Stands in for `dot_set.rs` without the feature `alloc`. Fixed storage never reaches feature level 2.
+//! Stands in for `dot_set.rs` without the feature `alloc`. Fixed storage never has the keyspace.
 
 use crate::causality::{Dot, Range};
 

@@ -1,4 +1,4 @@
-//! Compares packed storage with feature level 0, which keeps the same entries as opaque text in slots.
+//! Compares packed storage with the plain map, which keeps the same entries as opaque text in slots.
 
 use std::format;
 use std::string::String;
@@ -7,6 +7,7 @@ use std::vec::Vec;
 use crate::causality::{Dot, Range, RowId};
 use crate::id::{NodeIndex, Value, mix2};
 use crate::replicated::keyspace::typed_entry::GenerationId;
+use crate::replicated::map::Measure;
 use crate::replicated::raw::{Raw, encode_full_key};
 use crate::replicated::{LwwMap, Replica, Replicated as _, Stage};
 use crate::storage::{Heap, Limits, Storage as _};
@@ -15,18 +16,14 @@ const LIMITS: Limits = Limits { keys: 20_000, text_bytes: 8_192, store_text_byte
 const ID: GenerationId = GenerationId { stamp_us: 1_000, writer: 7 };
 const ROWS: [RowId; 2] = [RowId(0), RowId(1)];
 
-fn replica(level: u8) -> Replica<Heap> {
+/// A replica with the plain map, or with a keyspace that charges entries by this measure.
+fn replica(keyspace: Option<Measure>) -> Replica<Heap> {
     let mut replica = Replica::<Heap>::new(&LIMITS, 0);
     replica.causality.members.set("a", ["a", "b"].into_iter()).unwrap();
     replica.begin(1).unwrap();
     replica.causality.rows.find_or_add(NodeIndex(1), 1, "b").unwrap();
-    replica.store.map.prefer_packed_keyspace_measure(true);
-    if level > 0 {
-        replica.store.map.enable_level_1(&LIMITS, 0);
-    }
-    if level > 1 {
-        replica.store.map.enable_level_2(&LIMITS);
-        replica.store.map.recompute_fingerprint(&replica.causality);
+    if let Some(measure) = keyspace {
+        replica.store.map.enable_keyspace(&LIMITS, measure == Measure::Packed);
     }
     replica
 }
@@ -60,6 +57,18 @@ fn sent(replica @ Replica { store, causality, .. }: &Replica<Heap>) -> Vec<(u32,
     all
 }
 
+/// A keyspace that has merged each entry of `source` once.
+fn rebuild(source: &Replica<Heap>) -> Replica<Heap> {
+    let mut rebuilt = replica(Some(Measure::Packed));
+    for row in ROWS {
+        let mut entries = source.entries(Range { row, after: 0, last: u64::MAX });
+        while let Some((seq, entry, _)) = entries.next() {
+            rebuilt.store.map.merge(&mut rebuilt.causality, Dot { row, seq }, &entry).unwrap();
+        }
+    }
+    rebuilt
+}
+
 fn value(random: u64) -> String {
     let bytes: Vec<u8> =
         (0..[0, 3, 20, 20, 200, 1_500][random as usize % 6]).map(|at| (random >> 8) as u8 ^ at as u8).collect();
@@ -73,7 +82,7 @@ fn value(random: u64) -> String {
 #[test]
 fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
     for seed in 0..3 {
-        let mut replicas = [0, 1, 2].map(replica);
+        let mut replicas = [None, Some(Measure::TextForm), Some(Measure::Packed)].map(replica);
         let keys = ["small", "large", "\u{fdd0}k3sother"];
         for (replica, (key, seq)) in (0..3).flat_map(|at| keys.into_iter().zip(1..).map(move |key| (at, key))) {
             let dot = Dot { row: ROWS[0], seq };
@@ -104,7 +113,7 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
             }
 
             let [opaque, packed, _] = replicas.each_ref().map(|it| &it.store.map);
-            let summary = |map: &LwwMap<Heap>| (map.fingerprint(), map.used(), map.room(), map.tombstones(), map.len());
+            let summary = |map: &LwwMap<Heap>| (map.used(), map.room(), map.tombstones(), map.len());
             assert_eq!(summary(opaque), summary(packed), "seed {seed}, step {step}");
             if step % 500 == 499 {
                 let expected = sent(&replicas[0]);
@@ -113,18 +122,17 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
             }
         }
 
-        // Switching to level 2 gives the state that merging at level 2 has given.
-        let [_, switched, packed] = &mut replicas;
-        switched.store.map.enable_level_2(&LIMITS);
-        switched.store.map.recompute_fingerprint(&switched.causality);
+        // The running sums equal those of a map that has merged only the remaining entries.
+        let [opaque, _, packed] = &mut replicas;
+        let rebuilt = rebuild(opaque);
         let summary = |map: &LwwMap<Heap>| (map.fingerprint(), map.used(), map.live_fill());
-        assert_eq!(summary(&switched.store.map), summary(&packed.store.map), "seed {seed}");
+        assert_eq!(summary(&rebuilt.store.map), summary(&packed.store.map), "seed {seed}");
 
         // Freeing all entries leaves nothing behind.
         while let Some(at) = ROWS.into_iter().find_map(|row| packed.store.map.seek(row, 0)) {
             packed.store.map.free_dead(&packed.causality, at.slot);
         }
-        assert_eq!(summary(&packed.store.map), summary(&replica(2).store.map), "seed {seed}");
+        assert_eq!(summary(&packed.store.map), summary(&replica(Some(Measure::Packed)).store.map), "seed {seed}");
         let store = packed.store.map.keyspace_reader().unwrap().packed;
         assert!(store.is_empty() && store.directory.is_empty() && store.pages.used() == 0 && store.unlisted == 0);
     }
@@ -132,7 +140,7 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
 
 #[test]
 fn a_hidden_generation_is_freed_head_first_and_keeps_its_tombstones() {
-    let mut replica = replica(2);
+    let mut replica = replica(Some(Measure::Packed));
     let dot = |seq| Dot { row: ROWS[0], seq };
 
     // Every other member is a tombstone.
@@ -178,7 +186,7 @@ fn a_generation_takes_at_most_88_bytes() {
 
 #[test]
 fn a_refreshed_cursor_finds_its_entry_after_any_change() {
-    let mut replica = replica(2);
+    let mut replica = replica(Some(Measure::Packed));
     let parts = (0..12).map(|at| encode_full_key(["a", "b"][at % 6 / 5], ID, format!("s{at}").as_bytes()));
     let keys: Vec<_> = parts.chain(["a".into(), "b".into()]).collect();
     let ids = keys.iter().map(|key| replica.store.map.entry_id(Value::Text(key)));

@@ -1,4 +1,4 @@
-//! The switch to a higher feature level.
+//! Members that open a log of the plain map with the keyspace, each on its own.
 
 use super::*;
 
@@ -6,146 +6,58 @@ fn levels(sim: &Sim) -> Vec<u8> {
     sim.members().map(Member::feature_level).collect()
 }
 
-/// Three nodes, of which the last is limited to level 0.
-fn mixed(strategy: Strategy, form: Form) -> Sim {
-    let mut options = vec![options(strategy, 100); 3];
-    options[2].feature_level = 0;
-    let mut sim = Sim::start(Setup { nodes: options, form, ..Setup::default() });
+/// Three nodes with the plain map.
+fn plain(strategy: Strategy, form: Form) -> Sim {
+    let mut options = options(strategy, 100);
+    options.feature_level = 0;
+    let mut sim = Sim::start(Setup { nodes: vec![options; 3], form, ..Setup::default() });
     sim.fall_silent(60_000);
     sim
 }
 
+fn convert(sim: &mut Sim, at: usize) {
+    sim.options[at].feature_level = FEATURE_LEVEL_MAX;
+    sim.restart(at);
+}
+
 #[test]
-fn the_last_member_triggers_the_switch_and_data_is_kept() {
+fn members_that_convert_different_logs_converge() {
     for (strategy, form) in each_strategy_with(Form::ALL) {
-        let mut sim = mixed(strategy, form);
+        let mut sim = plain(strategy, form);
         for at in 0..3 {
             sim.put(at, at as i64, None);
         }
-        sim.put(0, 3, Some(60_000));
         sim.add(2, "hits", 5);
-        sim.run_for_ms(30_000);
-        assert_eq!(levels(&sim), [0; 3]);
-        assert_eq!(sim.member(0).supported_level(NodeIndex(2)), Some(0));
+        sim.run_for_ms(600_000);
 
-        sim.options[2].feature_level = if form == Form::Json { 1 } else { 2 };
-        sim.restart(2);
+        // n0 misses a deletion and a write, and the others miss a write of n0.
+        convert(&mut sim, 0);
+        sim.put(0, 4, None);
         sim.delete(1, 1);
-        sim.wait_for_switch();
-        sim.assert_keys([0, 2, 3]);
+        sim.put(2, 3, Some(60_000));
+        sim.run_for_ms(5_000);
+        convert(&mut sim, 1);
+        sim.run_for_ms(5_000);
+        convert(&mut sim, 2);
 
-        sim.run_for_ms(30_000);
-        assert!(!sim.has(0, 3), "a key should keep its deadline across the switch");
+        sim.converge(30_000);
+        assert_eq!(levels(&sim), [2; 3]);
+        sim.assert_keys([0, 2, 3, 4]);
 
-        sim.fall_silent(60_000);
-        sim.assert_keys([0, 2]);
+        // The deadline has reached the log, so these restarts do not extend it.
+        for at in 0..3 {
+            sim.run_for_ms(25_000);
+            sim.restart(at);
+        }
+        sim.fall_silent(20_000);
+        sim.assert_keys([0, 2, 4]);
         assert_eq!(sim.member(0).counter("hits"), Some(5));
     }
 }
 
 #[test]
-fn a_cluster_switches_from_level_1_to_2_under_load() {
-    for (strategy, is_durable) in each_strategy_with([false, true]) {
-        let mut options = options(strategy, 1_000);
-        options.feature_level = 1;
-        options.config.durable = is_durable;
-        let mut sim = Sim::start(Setup { nodes: vec![options; 4], form: Form::Compact, ..Setup::default() });
-        sim.wait_for_switch();
-
-        // A rolling upgrade: one node restarts after every hundred writes.
-        for key in 0..400 {
-            let at = key as usize / 100;
-            if key % 100 == 0 {
-                assert_eq!(levels(&sim), [1; 4]);
-                sim.options[at].feature_level = 2;
-                sim.restart(at);
-            }
-            sim.put((at + 3) % 4, key, None);
-            sim.run_for_ms(50);
-        }
-
-        assert_eq!(levels(&sim), [2; 4]);
-        sim.fall_silent(60_000);
-        sim.assert_keys(0..400);
-    }
-}
-
-#[test]
-fn a_member_that_is_down_blocks_the_switch_until_it_is_removed() {
-    let mut sim = mixed(Strategy::Relay, Form::Json);
-    sim.let_members_change();
-    sim.crash(2);
-    for at in 0..2 {
-        sim.restart(at);
-    }
-    sim.run_for_ms(60_000);
-    assert_eq!(levels(&sim), vec![0; 2]);
-    assert_eq!(sim.member(0).supported_level(NodeIndex(2)), None);
-
-    sim.with_member(0, |member, now| member.expel(now, "n2")).unwrap();
-    sim.run_for_ms(5_000);
-    assert_eq!(levels(&sim), [2; 2]);
-
-    sim.restart(2);
-    sim.run_for_ms(10_000);
-    assert_eq!(sim.member(0).members().count(), 2, "a node that cannot switch should not be readmitted");
-}
-
-#[test]
-fn a_late_announcement_of_a_member_that_was_rolled_back_causes_no_switch() {
-    let mut sim = mixed(Strategy::Rumor, Form::Json);
-    let earlier = sim.member(2).incarnation();
-    sim.restart(2);
-    sim.fall_silent(60_000);
-
-    let announce_level_2 = |sim: &mut Sim, incarnation: u64| {
-        let body = serde_json::json!({"type": "gossip", "inc": incarnation, "digest": {"~level@1": 0, "~level@2": 0}});
-        let line = serde_json::json!({"src": "n2", "dest": "n0", "body": body});
-        sim.deliver(0, line.to_string().as_bytes()).unwrap();
-    };
-
-    // A switch would cut off the running process, which is limited to level 0.
-    announce_level_2(&mut sim, earlier);
-    sim.put(1, 0, None);
-    sim.run_for_ms(60_000);
-    assert_eq!(levels(&sim), [0; 3]);
-
-    // The same message counts if it comes from the running process.
-    let current = sim.member(2).incarnation();
-    announce_level_2(&mut sim, current);
-    assert_eq!(sim.member(0).supported_level(NodeIndex(2)), Some(2));
-}
-
-#[test]
-fn a_member_that_blocks_the_switch_is_asked_ever_less_often() {
-    for strategy in Strategy::ALL {
-        let mut sim = mixed(strategy, Form::Json);
-        for at in 1..3 {
-            sim.crash(at);
-        }
-        sim.restart(0);
-        sim.run_for_ms(300_000);
-
-        let before = sim.traffic()[2].addressed;
-        sim.run_for_ms(300_000);
-        let asked = sim.traffic()[2].addressed - before;
-        // The survey and the strategy each send about one message per 30 s.
-        assert!((10..=30).contains(&asked), "{strategy:?}: {asked} messages");
-
-        sim.options[2].feature_level = FEATURE_LEVEL_MAX;
-        for at in 1..3 {
-            sim.restart(at);
-        }
-        sim.run_for_ms(10_000);
-        assert_eq!(levels(&sim), [2; 3], "{strategy:?}");
-    }
-}
-
-#[test]
 fn logs_and_messages_of_a_disallowed_level_are_rejected() {
-    for (allowed, level) in [(0, 1), (0, 2), (1, 2)] {
-        assert_higher_level_is_rejected(allowed, level);
-    }
+    assert_higher_level_is_rejected(0, 2);
 }
 
 fn assert_higher_level_is_rejected(allowed: u8, level: u8) {
@@ -179,16 +91,17 @@ fn assert_higher_level_is_rejected(allowed: u8, level: u8) {
 
 #[test]
 fn a_copy_from_before_the_switch_drops_deleted_keys() {
-    let mut sim = mixed(Strategy::Relay, Form::Compact);
+    let mut sim = plain(Strategy::Relay, Form::Compact);
     for key in 0..2 {
         sim.put(2, key, None);
     }
     sim.fall_silent(10_000);
     let old = sim.backup(2);
 
-    sim.options[2].feature_level = 1;
-    sim.restart(2);
-    sim.wait_for_switch();
+    for at in 0..3 {
+        convert(&mut sim, at);
+    }
+    sim.converge(60_000);
 
     sim.delete(2, 0);
     sim.fall_silent(10_000);
@@ -197,7 +110,7 @@ fn a_copy_from_before_the_switch_drops_deleted_keys() {
     sim.put(2, 2, None);
     sim.fall_silent(60_000);
 
-    assert_eq!(levels(&sim), [1; 3]);
+    assert_eq!(levels(&sim), [2; 3]);
     sim.assert_keys([1, 2]);
 }
 
@@ -205,7 +118,7 @@ fn a_copy_from_before_the_switch_drops_deleted_keys() {
 /// key 1. The 100 changes before them were lost with the other nodes' disks, so no node can ever mark their dots.
 fn switched_with_a_lasting_gap(strategy: Strategy, level: u8, write: fn(&mut Sim)) -> Sim {
     println!("{strategy:?}, level {level}");
-    let mut sim = mixed(strategy, Form::Json);
+    let mut sim = plain(strategy, Form::Json);
     for _ in 0..100 {
         sim.put(0, 0, None);
     }
@@ -221,9 +134,11 @@ fn switched_with_a_lasting_gap(strategy: Strategy, level: u8, write: fn(&mut Sim
     sim.run_for_ms(100);
     assert!(!sim.has(1, 0) && sim.member(1).stats().too_far_ahead > 0, "{}", sim.summary());
 
+    sim.run_for_ms(1_000);
     sim.heal();
-    sim.options[2].feature_level = level;
+    convert(&mut sim, 1);
     for at in [0, 2] {
+        sim.options[at].feature_level = level;
         sim.restore(at, empty_disk(2));
     }
     sim.wait_for_switch();
@@ -233,7 +148,7 @@ fn switched_with_a_lasting_gap(strategy: Strategy, level: u8, write: fn(&mut Sim
 
 #[test]
 fn keys_beyond_a_lasting_gap_reach_new_nodes_and_can_be_deleted() {
-    for (strategy, level) in each_strategy_with([1, 2]) {
+    for (strategy, level) in each_strategy_with([2]) {
         let mut sim = switched_with_a_lasting_gap(strategy, level, |sim| {
             sim.put(0, 3, Some(600_000));
             sim.put(0, 2, None);
@@ -269,7 +184,7 @@ fn keys_beyond_a_lasting_gap_reach_new_nodes_and_can_be_deleted() {
 
 #[test]
 fn a_counter_beyond_a_lasting_gap_stays_reset_when_a_member_returns() {
-    for (strategy, level) in each_strategy_with([1, 2]) {
+    for (strategy, level) in each_strategy_with([2]) {
         let mut sim = switched_with_a_lasting_gap(strategy, level, |sim| {
             sim.add(0, "hits", 5);
             sim.put(0, 1, None);
@@ -289,21 +204,6 @@ fn a_counter_beyond_a_lasting_gap_stays_reset_when_a_member_returns() {
 
         assert_eq!([0, 1, 2].map(|at| sim.member(at).counter("hits")), [None; 3]);
     }
-}
-
-#[test]
-fn a_lone_node_switches_on_its_first_key_unless_pinned() {
-    let mut sim = Sim::start(Setup { nodes: vec![options(Strategy::Rumor, 10)], ..Setup::default() });
-    sim.run_for_ms(10_000);
-    assert_eq!(levels(&sim), [0]);
-
-    sim.with_member(0, |member, now| member.hold_feature_level(now, true));
-    sim.put(0, 1, None);
-    sim.run_for_ms(10_000);
-    assert_eq!(levels(&sim), [0]);
-
-    sim.with_member(0, |member, now| member.hold_feature_level(now, false));
-    assert_eq!(levels(&sim), [2]);
 }
 
 #[test]
