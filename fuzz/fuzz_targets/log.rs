@@ -1,4 +1,4 @@
-//! Fuzzes recovery from a damaged log at feature levels 1 and 2.
+//! Fuzzes recovery with the keyspace from a damaged log.
 //!
 //! ```text
 //! cargo fuzz run log -- -max_total_time=240

@@ -16,7 +16,7 @@
 //! After a false frontier, each node may permanently miss entries of the other, because a node is not sent entries that
 //! it is believed to store. docs/internals/attacks.md lists this attack.
 //!
-//! At feature level 2 the digest omits the values of string keys. After an alteration, the third invariant therefore
+//! In the keyspace the digest omits the values of string keys. After an alteration, the third invariant therefore
 //! ignores different values under an equal string key and timestamp.
 //!
 //! The third invariant applies only if no node rejected an entry because a table was full. The nodes need not *know*
@@ -211,7 +211,7 @@ impl Exchange {
         let store = node.store();
         let rows = node.replica().causality.rows.len();
         assert!(store.set.len() <= self.limits.values && store.map.len() <= self.limits.keys);
-        // At feature level 1 the row table grows.
+        // In the keyspace the row table grows.
         assert!(rows <= self.limits.rows || self.feature_level > 0);
     }
 
@@ -330,8 +330,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_string_key_at_level_2_keeps_an_altered_value_until_it_is_written_again() {
-        for (level, key, keeps_it) in [(2, "k", true), (2, "5", false), (1, "k", false)] {
+    fn only_a_string_key_in_the_keyspace_keeps_an_altered_value_until_it_is_written_again() {
+        for (level, key, keeps_it) in [(2, "k", true), (2, "5", false), (0, "k", false)] {
             // One of the numbers in the message is the value.
             let differs = |number: usize, rewrite: &str| {
                 let script = format!("!v{level}\n~60000\n#{number},0\na{key}:9\n~60000\n{rewrite}\n~60000");

@@ -8,11 +8,11 @@ use rumormill_core::wire::gossip::{
     Compact, Form, GcRound, Header, Holders, Inbound, Json, Lists, Name, Note, ReadChunks, Received, RowName,
 };
 use rumormill_core::wire::{Item, Kind, Message, Scratch};
-use rumormill_core::{Change, Config, Member, Now, Options};
+use rumormill_core::{Change, Config, FEATURE_LEVEL_MAX, Member, Now, Options};
 use rumormill_sim::rewrite;
 
-/// Checks the bytes both as a whole message and as the lists of a message that a node receives from a peer. Nodes at
-/// feature levels 1 and 2 receive the whole message.
+/// Checks the bytes both as a whole message and as the lists of a message that a node receives from a peer. A node with
+/// the keyspace receives the whole message.
 ///
 /// # Panics
 /// If an invariant is violated.
@@ -27,15 +27,12 @@ pub fn check(bytes: &[u8]) {
     }
     node.converge();
 
-    for level in [1, 2] {
-        let mut options = shared_options();
-        options.limits = Some(Limits { changing_members: 1, ..Tiny::LIMITS });
-        options.feature_level = level;
-        let mut node = InView::<Heap>::new(options);
-        assert_eq!(node.node.feature_level(), level);
-        let _ = node.node.handle_compact(node.now, "b", bytes);
-        node.converge();
-    }
+    let mut options = shared_options();
+    options.limits = Some(Limits { changing_members: 1, ..Tiny::LIMITS });
+    options.feature_level = FEATURE_LEVEL_MAX;
+    let mut node = InView::<Heap>::new(options);
+    let _ = node.node.handle_compact(node.now, "b", bytes);
+    node.converge();
 }
 
 fn shared_options() -> Options {

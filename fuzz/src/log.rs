@@ -1,4 +1,4 @@
-//! Recovers a node from a damaged log at feature levels 1 and 2.
+//! Recovers a node with the keyspace from a damaged log of either protocol.
 //!
 //! The log comes from a fixed history with TTLs, deletions, evictions and a counter reset, written while the peer is
 //! down. Each input line is an edit of one batch, as in the `altered` target; a line `/` moves on to the next batch.
@@ -12,6 +12,9 @@ use rumormill_sim::{Cluster, Disk, Joined as _, Links, Machine, State};
 
 use crate::edit::Edit;
 
+/// The values of [`Options::feature_level`].
+const PLAIN_MAP: u8 = 0;
+const KEYSPACE: u8 = 2;
 const EDITS_MAX: usize = 64;
 const LIMITS: Limits = Limits {
     keys: 16,
@@ -28,11 +31,11 @@ const LIMITS: Limits = Limits {
 /// # Panics
 /// If an invariant is violated.
 pub fn check(script: &[u8]) {
-    check_at(1, script);
-    check_at(2, script);
+    check_log_of(PLAIN_MAP, script);
+    check_log_of(KEYSPACE, script);
 }
 
-fn check_at(level: u8, script: &[u8]) {
+fn check_log_of(level: u8, script: &[u8]) {
     let mut cluster = history(level);
     let mut original = Vec::new();
     cluster.with_disk(0, |disk| original.extend(disk.batches().map(|(number, bytes)| (number, bytes.to_vec()))));
@@ -41,7 +44,7 @@ fn check_at(level: u8, script: &[u8]) {
 
     cluster.set_disk(0, Disk::new(1_000, 1));
     let recovered = cluster.try_start(0, |seat| {
-        let mut node = seat.node_with_options(options(level));
+        let mut node = seat.node_with_options(options(KEYSPACE));
         let mut batches = log.iter().map(|(number, bytes)| (*number, bytes.as_slice()));
         Machine::recover(&mut node, seat.now, &mut batches).map(|()| node)
     });
@@ -51,7 +54,7 @@ fn check_at(level: u8, script: &[u8]) {
         assert_eq!(State::of(cluster.node(0).joined()), before);
     }
     if recovered.is_ok() {
-        cluster.start(1, |seat| seat.node_with_options(options(level)));
+        cluster.start(1, |seat| seat.node_with_options(options(KEYSPACE)));
         cluster.run_for_ms(10_000);
         assert!(log != original || cluster.is_converged(), "{}", cluster.summary());
     }
@@ -76,7 +79,6 @@ fn history(level: u8) -> Cluster<Node<Heap>> {
     let add = Operation::CounterAdd { name: "hits", delta: 3 };
     execute(&mut cluster, 1, &[put("of the peer", None), add]);
     execute(&mut cluster, 0, &[put("purged", Some(100)), put("deleted", None), add]);
-    assert_eq!(cluster.node(0).joined().feature_level(), level);
 
     cluster.crash(1);
     let delete = Operation::Delete { key: Value::Text("deleted") };
@@ -84,7 +86,7 @@ fn history(level: u8) -> Cluster<Node<Heap>> {
     let element = Operation::SetAdd { set: "online", element: "ada" };
     execute(&mut cluster, 0, &[put("expires", Some(60_000)), delete, reset, element]);
 
-    if level == 2 {
+    if level == KEYSPACE {
         for names in [["a", "b", "c", "d", "e", "f", "g"], ["h", "i", "j", "k", "l", "m", "n"]] {
             // The peer is reachable in between, so it may store the expired values.
             cluster.start(1, |seat| seat.node_with_options(options(level)));

@@ -4,7 +4,7 @@
 //! node is deterministic and that the storage does not affect its output. `pair.rs` and `answers.rs` check invariants
 //! after every input. `end.rs` checks convergence if no line was forged.
 //!
-//! A script with the smallest tables, a feature level above 0 or a heap-only request runs both copies on the heap.
+//! A script with the smallest tables, the keyspace or a heap-only request runs both copies on the heap.
 
 mod answers;
 mod end;

@@ -106,7 +106,7 @@ pub struct Setup {
     pub seed: u64,
     /// `x1`: ids of maximum length that contain escapes. Literal lines in a script do not use these ids.
     pub long_ids: bool,
-    /// `v1`, `v2`: the feature level. Fixed storage has neither, so both copies of each node use the heap.
+    /// `v2`: the feature level of the keyspace. Fixed storage has none, so both copies of each node use the heap.
     pub feature_level: u8,
 }
 

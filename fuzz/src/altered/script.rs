@@ -34,7 +34,7 @@ pub(super) struct Setup {
     pub(super) small: bool,
     /// `mN`: the message size limit, in bytes above the minimum.
     pub(super) message_bytes: usize,
-    /// `v1`, `v2`: the feature level.
+    /// `v2`: the feature level of the keyspace.
     pub(super) feature_level: u8,
 }
 

@@ -41,8 +41,8 @@ pub(super) struct Pair<S: Application> {
     pub(super) me: String,
     /// The `msg_id` of the next message.
     next_msg_id: u64,
-    /// At feature level 0, storing or expiring a value with a TTL may request a timeout immediately.
-    has_level_0_ttl: bool,
+    /// In the plain map, storing or expiring a value with a TTL may request a timeout immediately.
+    has_plain_ttl: bool,
     pub(super) last_stamp_us: u64,
     /// The wall clock has gone back so far that the timestamps follow it.
     pub(super) is_clock_corrected: bool,
@@ -56,7 +56,7 @@ impl<S: Application> Pair<S> {
             twin: Node::with_options(options).expect("the options are valid"),
             me: me.into(),
             next_msg_id: 0,
-            has_level_0_ttl: false,
+            has_plain_ttl: false,
             last_stamp_us: 0,
             is_clock_corrected: false,
             generated: HashSet::new(),
@@ -89,9 +89,9 @@ impl<S: Application> Pair<S> {
         assert_ne!(outcome, Err(Rejected::ReplyPending), "the previous reply should have been polled");
         let after = self.state();
 
-        let is_level_0 = self.node.member().is_some_and(|member| member.feature_level() == 0);
+        let is_plain = self.node.member().is_some_and(|member| member.feature_level() == 0);
         let text = String::from_utf8_lossy(line);
-        self.has_level_0_ttl |= is_level_0 && (text.contains("\"kv_write\"") || text.contains(EXPIRING_PREFIX));
+        self.has_plain_ttl |= is_plain && (text.contains("\"kv_write\"") || text.contains(EXPIRING_PREFIX));
 
         let Output { mut replies, mut gossip } = self.poll(now, sink_bytes);
         if let Some(reply) = replies.pop() {
@@ -109,7 +109,7 @@ impl<S: Application> Pair<S> {
             assert_eq!(before, after, "a rejected line changed the state: {}", line.escape_ascii());
         }
 
-        // A line never runs the timers of feature level 1, because its reply may refer to a value that they remove.
+        // A line never runs the keyspace's timers, because its reply may refer to a value that they remove.
         let has_keyspace = self.node.member().is_some_and(|member| member.feature_level() > 0);
         let is_due =
             self.node.poll_timeout().is_some_and(|wakeup| wakeup.why == Timer::Incarnation && wakeup.at <= now.at);
@@ -206,7 +206,7 @@ impl<S: Application> Pair<S> {
         let wakeup = self.node.poll_timeout();
         assert_eq!(wakeup, self.twin.poll_timeout());
         let is_later = wakeup.is_none_or(|wakeup| wakeup.at > now.at);
-        assert!(is_later || self.has_level_0_ttl, "{wakeup:?} is due at {now:?} and was not handled");
+        assert!(is_later || self.has_plain_ttl, "{wakeup:?} is due at {now:?} and was not handled");
 
         assert_eq!(self.node.member().map(Member::digest), self.twin.member().map(Member::digest));
         assert_eq!(self.node.stats(), self.twin.stats());

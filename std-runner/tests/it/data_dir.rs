@@ -444,7 +444,7 @@ fn a_slow_disk_does_not_prevent_the_final_push() {
 }
 
 #[test]
-fn a_directory_with_more_than_the_capacity_opens_with_the_same_options_and_at_a_higher_level() {
+fn a_directory_with_more_than_the_capacity_opens_with_the_same_options_and_with_the_keyspace() {
     for capacity in ["--max-keys=4", "--max-store-text-bytes=20"] {
         let folder = Folder::new("headroom");
         let options = ["--data-dir", folder.path(), capacity];
@@ -460,6 +460,21 @@ fn a_directory_with_more_than_the_capacity_opens_with_the_same_options_and_at_a_
             assert_eq!(node.ask(r#""type":"bench_report""#).integer("keys_stored"), 18, "{capacity} {level}");
             node.expect_error(r#""type":"write","key":"new","value":1"#, 11, &["store full"]);
         }
+    }
+}
+
+#[test]
+fn a_peer_with_the_other_protocol_is_logged_as_an_error_with_the_upgrade_step() {
+    let of_plain_map = r#""inc":5,"digest":{}"#;
+    let of_keyspace = r#""inc":[5,2,0],"digest":{}"#;
+
+    for (options, fields) in [(&[][..], of_keyspace), (&["--feature-level=2"], of_plain_map)] {
+        let mut node = Node::start(2, options);
+        node.send(&format!(r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip",{fields}}}}}"#));
+
+        let log = node.finish().stderr;
+        let error = log.lines().find(|line| line.contains("ERROR")).unwrap_or_else(|| panic!("{log}"));
+        assert!(error.contains("--feature-level 2") && error.contains("on 0.1.12 first"), "{error}");
     }
 }
 

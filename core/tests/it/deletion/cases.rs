@@ -4,20 +4,20 @@ use rumormill_core::gossip::Rule;
 use rumormill_core::storage::Limits;
 use rumormill_core::{Config, Member, Operation, Options, Strategy, Value};
 
-use crate::support::{CALM, Sim, limits};
+use crate::support::{CALM, Protocol, Sim, limits};
 
 const WRITER: usize = 0;
 const PEER: usize = 1;
 
-/// Two nodes that have converged at `level`.
-fn pair(strategy: Strategy, level: u8, keys: usize) -> Sim {
+/// Two nodes that have converged.
+fn pair(strategy: Strategy, protocol: Protocol, keys: usize) -> Sim {
     let mut options = Options::new(Config { strategy, max_message_bytes: 2_048, ..Config::default() });
     options.limits = Some(Limits { keys, text_bytes: 64, payload_bytes: 256, ..limits(2) });
-    options.feature_level = level;
+    options.feature_level = protocol.feature_level();
 
     let mut sim = Sim::with_options(2, 1, CALM, options);
     sim.run_for_ms(40_000);
-    assert!(sim.nodes().all(|node| node.is_settled() && node.feature_level() == level));
+    assert!(sim.nodes().all(Member::is_settled));
     sim
 }
 
@@ -35,7 +35,7 @@ fn an_element_survives_an_author_that_adds_it_again_and_is_lost_during_the_catch
     const ADD: Operation<'_> = Operation::SetAdd { set: "admins", element: "root" };
 
     for strategy in Strategy::ALL {
-        let mut sim = pair(strategy, 2, 2 * BACKLOG as usize);
+        let mut sim = pair(strategy, Protocol::Keyspace, 2 * BACKLOG as usize);
         execute(&mut sim, ADD);
         sim.fall_silent(60_000);
 
@@ -107,7 +107,7 @@ fn a_node_that_has_purged_its_own_deletion_agrees_with_a_peer_that_keeps_it() {
 #[test]
 fn idle_nodes_free_a_deleted_counter_after_a_partition() {
     for strategy in Strategy::ALL {
-        let mut sim = pair(strategy, 2, 64);
+        let mut sim = pair(strategy, Protocol::Keyspace, 64);
         execute(&mut sim, Operation::CounterAdd { name: "hits", delta: 1 });
         sim.fall_silent(60_000);
 
@@ -130,7 +130,7 @@ fn idle_nodes_free_a_deleted_counter_after_a_partition() {
 #[test]
 fn a_store_that_is_full_of_tombstones_names_the_cause() {
     const KEYS: i64 = 4;
-    let mut sim = pair(Strategy::Rumor, 0, KEYS as usize);
+    let mut sim = pair(Strategy::Rumor, Protocol::PlainMap, KEYS as usize);
 
     sim.partition(&[PEER]);
     for key in 0..KEYS {

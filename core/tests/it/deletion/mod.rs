@@ -40,7 +40,7 @@ fn play(case: u64, draw: impl Fn(&mut Rng) -> Plan) -> Vec<String> {
 
     // A disabled rule provokes the limits, so their rate would tell the soak nothing.
     for limit in limits.into_iter().filter(|_| plan.without.is_none()) {
-        eprintln!("Documented limit: {limit:?} at level {}, {:?}, in case {case}", plan.level, plan.tombstones);
+        eprintln!("Documented limit: {limit:?} in {:?}, {:?}, in case {case}", plan.protocol, plan.tombstones);
     }
     failures
 }

@@ -45,7 +45,7 @@ impl Process {
         let message: Json = serde_json::from_slice(&self.latest_line).ok()?;
         let seat = message["src"].as_str()?.strip_prefix('n')?.parse().ok()?;
 
-        // From level 1 on, the incarnation is the first of several numbers.
+        // In the keyspace, the incarnation is the first of several numbers.
         let inc = &message["body"]["inc"];
         let incarnation = inc.as_u64().or(inc[0].as_u64())?;
         Some(Sender { seat, incarnation })

@@ -92,7 +92,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Starts the plan's cluster, and lets it switch to its level.
+    /// Starts the plan's cluster, and lets it converge.
     pub(super) fn new(plan: Plan, mut rng: Rng) -> Self {
         let ids = (0..=plan.nodes).map(|seat| format!("n{seat}"));
         let mut cluster = Cluster::vacant(ids, CALM, rng.next());
@@ -123,7 +123,6 @@ impl World {
             world.start(seat);
         }
         world.run_for_ms(20_000);
-        assert!(world.running().all(|seat| world.member(seat).feature_level() == plan.level), "{plan:?}");
         world
     }
 

@@ -2,10 +2,6 @@
 
 use super::*;
 
-fn levels(sim: &Sim) -> Vec<u8> {
-    sim.members().map(Member::feature_level).collect()
-}
-
 /// Three nodes with the plain map.
 fn plain(strategy: Strategy, form: Form) -> Sim {
     let mut options = options(strategy, 100);
@@ -41,7 +37,6 @@ fn members_that_convert_different_logs_converge() {
         convert(&mut sim, 2);
 
         sim.converge(30_000);
-        assert_eq!(levels(&sim), [2; 3]);
         sim.assert_keys([0, 2, 3, 4]);
 
         // The deadline has reached the log, so these restarts do not extend it.
@@ -55,42 +50,147 @@ fn members_that_convert_different_logs_converge() {
     }
 }
 
-#[test]
-fn logs_and_messages_of_a_disallowed_level_are_rejected() {
-    assert_higher_level_is_rejected(0, 2);
+/// Reads a node's disk with the plain map.
+fn read_as_plain_map(disk: &Disk, mut options: Options) -> Result<(), RecoveryError> {
+    options.feature_level = 0;
+    let mut node = Node::<Heap>::with_options(options).unwrap();
+    let mut recovery = node.recover("n0", ["n0", "n1", "n2"]).unwrap();
+    disk.batches().try_for_each(|(number, batch)| recovery.read(number, batch))
 }
 
-fn assert_higher_level_is_rejected(allowed: u8, level: u8) {
+#[test]
+fn only_the_keyspace_converts_a_log_and_the_plain_map_then_refuses_it() {
+    let mut sim = plain(Strategy::Rumor, Form::Json);
+    sim.put(0, 1, Some(600_000));
+    sim.run_for_ms(1_000);
+
+    sim.restart(0);
+    sim.compact_log(0);
+    sim.run_for_ms(1_000);
+    assert_eq!(read_as_plain_map(&sim.backup(0), sim.options[0]), Ok(()));
+
+    convert(&mut sim, 0);
+    sim.run_for_ms(1_000);
+    assert_eq!(read_as_plain_map(&sim.backup(0), sim.options[0]), Err(RecoveryError::Version { found: 3 }));
+}
+
+#[test]
+fn a_crash_at_any_step_of_the_conversion_loses_no_key_and_no_ttl() {
+    const KEYS: i64 = 60;
+    const TTL_MS: u64 = 100_000;
+    let expires = |key: i64| key % 2 == 1;
+
+    // Small batches make the converting checkpoint span many of them.
     let mut options = options(Strategy::Rumor, 100);
-    options.feature_level = level;
-    let mut sim = Sim::start(Setup { nodes: vec![options; 3], ..Setup::default() });
-    sim.wait_for_switch();
-    sim.put(0, 1, None);
-    sim.fall_silent(10_000);
+    options.limits = options.limits.map(|limits| Limits { staged_bytes: 600, ..limits });
+    options.feature_level = 0;
 
-    // A node that is limited to the lower level cannot read the log.
-    let disk = sim.backup(2);
-    let mut limited = sim.options[2];
-    limited.feature_level = allowed;
-    let mut node = Node::<Heap>::with_options(limited).unwrap();
-    let mut recovery = node.recover("n2", ["n0", "n1", "n2"]).unwrap();
-    let read = disk.batches().try_for_each(|(number, batch)| recovery.read(number, batch));
-    assert_eq!(read, Err(RecoveryError::Version { found: u64::from(level) + 1 }));
+    let mut crashes_in_checkpoint = 0;
+    for steps in 0..30 {
+        let mut sim = Sim::start(Setup { nodes: vec![options], seed: steps, ..Setup::default() });
+        // The machine's monotonic clock is far beyond the TTL, which must not count.
+        sim.run_for_ms(10 * TTL_MS);
+        for key in 0..KEYS {
+            sim.put(0, key, expires(key).then_some(TTL_MS));
+            sim.run_for_ms(10);
+        }
+        let last_plain_batch = sim.backup(0).batches().map(|(number, _)| number).max();
 
-    // With an empty disk it starts, but exchanges no data with the others.
-    sim.options[2] = limited;
-    sim.restore(2, empty_disk(1));
-    sim.put(2, 2, None);
-    sim.run_for_ms(10_000);
+        convert(&mut sim, 0);
+        let converted_us = sim.now_us();
+        for _ in 0..steps {
+            sim.step(converted_us + 1_000_000);
+        }
+        let mut is_busy = false;
+        sim.with_disk(0, |disk| is_busy = disk.is_busy());
+        let has_new_batch = sim.backup(0).batches().map(|(number, _)| number).max() > last_plain_batch;
+        crashes_in_checkpoint += usize::from(is_busy && has_new_batch);
+        sim.restart(0);
 
-    assert!(!sim.has(2, 1));
-    assert!(!sim.has(0, 2));
-    assert!(sim.member(2).stats().refused_unreadable > 0);
-    assert!(sim.member(0).stats().refused_unreadable > 0);
+        // The crash is at most a second after the first start, and the TTLs count from one of the two.
+        sim.run_until(converted_us + (TTL_MS - 1_000) * 1_000);
+        sim.assert_keys(0..KEYS);
+        sim.restart(0);
+        sim.run_for_ms(3_000);
+        sim.assert_keys((0..KEYS).filter(|key| !expires(*key)));
+    }
+    assert!(crashes_in_checkpoint > 0, "some crash should interrupt the checkpoint");
 }
 
 #[test]
-fn a_copy_from_before_the_switch_drops_deleted_keys() {
+fn members_with_different_protocols_reject_each_others_messages() {
+    for protocol in Protocol::ALL {
+        let mut other = options(Strategy::Rumor, 100);
+        other.feature_level = FEATURE_LEVEL_MAX - protocol.feature_level();
+        let mut own = other;
+        own.feature_level = protocol.feature_level();
+        let mut sim = Sim::start(Setup { nodes: vec![own, other], ..Setup::default() });
+
+        let messages = sim.record_messages(1, 0, |sim| {
+            sim.put(1, 1, None);
+            sim.run_for_ms(10_000);
+        });
+
+        let latest = messages.last().unwrap().to_string();
+        assert_eq!(sim.deliver(0, latest.as_bytes()), Err(Rejected::OtherProtocol), "{protocol:?}");
+        assert!(!sim.has(0, 1), "{protocol:?}");
+    }
+}
+
+#[test]
+fn a_node_of_version_0_1_12_is_greeted_only_if_it_allows_the_keyspace() {
+    let mut sim = Sim::start(Setup { nodes: vec![options(Strategy::Rumor, 100); 2], ..Setup::default() });
+    sim.warm_up();
+    let incarnation = sim.member(1).incarnation() + 1;
+    sim.crash(1);
+
+    // These are the fields with which that version starts, by the level in force and the one that it allows.
+    let mut receive = |inc: String, digest: &str| {
+        let line =
+            format!(r#"{{"src":"n1","dest":"n0","body":{{"type":"gossip","inc":{inc},"digest":{{{digest}}}}}}}"#);
+        sim.run_for_ms(1_000);
+        let mut handled = Ok(None);
+        let answers = sim.record_messages(0, 1, |sim| handled = sim.deliver(0, line.as_bytes()));
+
+        // The fourth number is the kind of a probe, and 1 is a hello.
+        let is_greeted = answers.iter().any(|answer| answer["body"]["inc"][3] == 1);
+        (handled.map(drop), is_greeted)
+    };
+    let at_level_0 = || incarnation.to_string();
+    let at_level_1 = || format!("[{incarnation},1,0]");
+
+    assert_eq!(receive(at_level_0(), r#""~level@1":0,"~level@2":0"#), (Ok(()), true));
+    assert_eq!(receive(at_level_1(), r#""~level@2":0"#), (Ok(()), true));
+    assert_eq!(receive(at_level_0(), r#""~level@1":0"#), (Err(Rejected::OtherProtocol), false));
+    assert_eq!(receive(at_level_1(), ""), (Err(Rejected::OtherProtocol), false));
+}
+
+#[test]
+fn the_member_list_at_the_start_is_limited_with_either_protocol() {
+    for protocol in Protocol::ALL {
+        let mut options = options(Strategy::Rumor, 100);
+        options.limits = options.limits.map(|limits| Limits { nodes: 2, ..limits });
+        options.feature_level = protocol.feature_level();
+        let ids = ["n0", "n1", "n2"];
+        let now = Now::monotonic_ms(0);
+        let too_many = Some(rumormill_core::JoinError::TooManyNodes { max: 2 });
+        let mut node = Node::<Heap>::with_options(options).unwrap();
+
+        assert_eq!(Member::<Heap>::join_with_options(options, "n0", ids, now).err(), too_many, "{protocol:?}");
+        assert_eq!(node.join("n0", ids, now).err(), too_many, "{protocol:?}");
+        assert_eq!(node.recover("n0", ids).err(), too_many, "{protocol:?}");
+
+        let init = r#"{"type":"init","msg_id":1,"node_id":"n0","node_ids":["n0","n1","n2"]}"#;
+        node.handle_line(now, format!(r#"{{"src":"c0","dest":"n0","body":{init}}}"#).as_bytes()).unwrap();
+        let mut reply = Vec::new();
+        node.poll_transmit(now, &mut reply).unwrap();
+        let reply: serde_json::Value = serde_json::from_slice(&reply).unwrap();
+        assert_eq!(reply["body"]["code"], 11, "{protocol:?}");
+    }
+}
+
+#[test]
+fn a_copy_from_before_the_conversion_drops_deleted_keys() {
     let mut sim = plain(Strategy::Relay, Form::Compact);
     for key in 0..2 {
         sim.put(2, key, None);
@@ -110,14 +210,13 @@ fn a_copy_from_before_the_switch_drops_deleted_keys() {
     sim.put(2, 2, None);
     sim.fall_silent(60_000);
 
-    assert_eq!(levels(&sim), [2; 3]);
     sim.assert_keys([1, 2]);
 }
 
-/// Three nodes that have switched to `level`. At level 0, node 1 received the changes of `write`, which must write
-/// key 1. The 100 changes before them were lost with the other nodes' disks, so no node can ever mark their dots.
-fn switched_with_a_lasting_gap(strategy: Strategy, level: u8, write: fn(&mut Sim)) -> Sim {
-    println!("{strategy:?}, level {level}");
+/// Three nodes that have the keyspace. With the plain map, node 1 received the changes of `write`, which must
+/// write key 1. The 100 changes before them were lost with the other nodes' disks, so no node can ever mark their dots.
+fn converted_with_a_lasting_gap(strategy: Strategy, write: fn(&mut Sim)) -> Sim {
+    println!("{strategy:?}");
     let mut sim = plain(strategy, Form::Json);
     for _ in 0..100 {
         sim.put(0, 0, None);
@@ -138,18 +237,17 @@ fn switched_with_a_lasting_gap(strategy: Strategy, level: u8, write: fn(&mut Sim
     sim.heal();
     convert(&mut sim, 1);
     for at in [0, 2] {
-        sim.options[at].feature_level = level;
+        sim.options[at].feature_level = FEATURE_LEVEL_MAX;
         sim.restore(at, empty_disk(2));
     }
-    sim.wait_for_switch();
-    sim.converge(60_000);
+    sim.warm_up();
     sim
 }
 
 #[test]
 fn keys_beyond_a_lasting_gap_reach_new_nodes_and_can_be_deleted() {
-    for (strategy, level) in each_strategy_with([2]) {
-        let mut sim = switched_with_a_lasting_gap(strategy, level, |sim| {
+    for strategy in Strategy::ALL {
+        let mut sim = converted_with_a_lasting_gap(strategy, |sim| {
             sim.put(0, 3, Some(600_000));
             sim.put(0, 2, None);
             sim.put(0, 1, None);
@@ -184,8 +282,8 @@ fn keys_beyond_a_lasting_gap_reach_new_nodes_and_can_be_deleted() {
 
 #[test]
 fn a_counter_beyond_a_lasting_gap_stays_reset_when_a_member_returns() {
-    for (strategy, level) in each_strategy_with([2]) {
-        let mut sim = switched_with_a_lasting_gap(strategy, level, |sim| {
+    for strategy in Strategy::ALL {
+        let mut sim = converted_with_a_lasting_gap(strategy, |sim| {
             sim.add(0, "hits", 5);
             sim.put(0, 1, None);
         });
@@ -212,7 +310,7 @@ fn the_longest_entry_with_notes_fits_the_shortest_message() {
         let mut options = options(strategy, 100);
         options.config.max_message_bytes = min_message_bytes(&options);
         let mut sim = Sim::start(Setup { nodes: vec![options; 3], form, ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
         sim.delete(0, 1);
         sim.fall_silent(60_000);
 

@@ -149,7 +149,7 @@ fn a_resumed_node_reports_no_expiry_before_it_has_the_renewals() {
     for (strategy, seed) in each_strategy_with(0..6) {
         let mut sim =
             Sim::start(Setup { nodes: vec![options(strategy, 100); 3], seed, form: Form::Compact, ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
         let paused = seed as usize % 3;
         let writer = (paused + 1) % 3;
         for key in 1..=2 {

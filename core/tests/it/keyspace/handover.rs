@@ -35,7 +35,7 @@ fn the_key_stays_deleted(strategies: &[Strategy], store: fn(&mut Sim), reconnect
         options[0].config.durable = departure == Departure::Leave;
         let delay = Delay::Uniform { least_us: 500, most_us: 60_000 };
         let mut sim = Sim::start(Setup { nodes: options, links: Links { delay, ..LAN }, seed, ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
 
         store(&mut sim);
         assert!(sim.has(0, 0));

@@ -1,4 +1,4 @@
-//! Keys and values beyond `Limits::text_bytes`, which need `Options::large_entries` and feature level 1.
+//! Keys and values beyond `Limits::text_bytes`, which need `Options::large_entries` and the keyspace.
 
 use rumormill_core::storage::{LARGE_ENTRY_BYTES, LARGE_TEXT_BYTES, Limits};
 use rumormill_core::{Change, Operation, OperationErrorKind, Options, Strategy, UpdateError, Value};
@@ -32,7 +32,7 @@ fn the_largest_entry_arrives_despite_tiny_messages_and_loss() {
         let message_bytes = min_message_bytes(&options) + 16;
         options.config.max_message_bytes = message_bytes;
         let mut sim = Sim::start(Setup { nodes: vec![options; 3], form, ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
 
         *sim.links_mut() = Links { loss: 0.2, ..LAN };
         write(&mut sim, 1, &longest, &longest).unwrap();
@@ -64,7 +64,7 @@ fn only_an_entry_that_does_not_fit_makes_a_message_longer() {
     let mut options = large(Strategy::Relay);
     options.config.max_message_bytes = 4_000;
     let mut sim = Sim::start(Setup { nodes: vec![options; 2], form: Form::Compact, ..Setup::default() });
-    sim.wait_for_switch();
+    sim.warm_up();
 
     for key in 0..100 {
         write(&mut sim, 0, &key.to_string(), &"x".repeat(1_500)).unwrap();
@@ -96,18 +96,14 @@ fn a_lower_limit_for_clients_does_not_make_messages_too_long() {
 }
 
 #[test]
-fn clients_the_set_and_level_0_keep_the_configured_limit() {
+fn clients_the_set_and_the_plain_map_keep_the_configured_limit() {
     let mut members = vec![large(Strategy::Relay); 2];
     members[1].feature_level = 0;
     let mut sim = Sim::start(Setup { nodes: members, form: Form::Compact, ..Setup::default() });
-    sim.run_for_ms(5_000);
 
     let long = "x".repeat(97);
-    assert_eq!(write(&mut sim, 0, "k", &long), Err(UpdateError::TooLong { max_bytes: 96 }));
+    assert_eq!(write(&mut sim, 1, "k", &long), Err(UpdateError::TooLong { max_bytes: 96 }));
 
-    sim.options[1].feature_level = 2;
-    sim.restart(1);
-    sim.wait_for_switch();
     write(&mut sim, 0, "k", &long).unwrap();
 
     let too_long = write(&mut sim, 0, "k", &"x".repeat(LARGE_TEXT_BYTES + 1));

@@ -165,7 +165,7 @@ fn nodes_agree_when_only_some_have_a_writes_tombstone() {
         let mut options = vec![options(strategy, 1_000); 3];
         options[0] = super::options(strategy, 20);
         let mut sim = Sim::start(Setup { nodes: options, ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
 
         // The deletion of key 1 is later than its write. Only the small store of n0 evicts the tombstone.
         sim.partition(&[2]);
@@ -193,14 +193,13 @@ fn a_node_catches_up_over_short_lossy_messages_under_load() {
     let mut with_recent_changes_ms = Vec::new();
     for seed in seeds(4).take(300) {
         println!("seed {seed}");
-        for (strategy, level) in each_strategy_with([0, 1]) {
+        for (strategy, protocol) in each_strategy_with(Protocol::ALL) {
             let mut options = options(strategy, 5_000);
             options.config.max_message_bytes = 1_400;
             options.config.durable = false;
-            options.feature_level = level;
+            options.feature_level = protocol.feature_level();
             let links = Links { delay: Delay::Uniform { least_us: 5_000, most_us: 30_000 }, loss: 0.1, ..LAN };
             let mut sim = Sim::start(Setup { nodes: vec![options; 3], links, seed, ..Setup::default() });
-            sim.run_until_true(60_000, "all switch", |sim| (0..3).all(|at| sim.member(at).feature_level() == level));
 
             sim.partition(&[2]);
             for key in 0..2_000 {
@@ -210,15 +209,15 @@ fn a_node_catches_up_over_short_lossy_messages_under_load() {
 
             sim.heal();
             let mut tick = 0;
-            let took_ms = sim.run_until_true(120_000, &format!("{strategy:?} catches up at level {level}"), |sim| {
+            let took_ms = sim.run_until_true(120_000, &format!("{strategy:?} catches up with {protocol:?}"), |sim| {
                 tick += 1;
                 sim.put(tick as usize % 2, 2_000 + tick % 1_000, None);
                 sim.run_for_ms(15);
                 tick % 50 == 0 && (0..2_000).all(|key| sim.has(2, key))
             });
 
-            println!("{strategy:?}, level {level}: {took_ms} ms");
-            if (strategy, level) == (Strategy::Rumor, 0) {
+            println!("{strategy:?}, {protocol:?}: {took_ms} ms");
+            if (strategy, protocol) == (Strategy::Rumor, Protocol::PlainMap) {
                 with_recent_changes_ms.push(took_ms);
             }
         }

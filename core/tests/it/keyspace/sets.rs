@@ -22,9 +22,7 @@ fn restart_beside(sim: &mut Sim, peer: usize, incarnation: u64) {
 
     let element = format!("incarnation {incarnation}");
     insert(sim, WRITER, &element);
-    sim.run_until_true(60_000, "the peer has the element", |sim| {
-        sim.member(peer).set_contains("days", &element) && sim.member(WRITER).feature_level() == FEATURE_LEVEL_MAX
-    });
+    sim.run_until_true(60_000, "the peer has the element", |sim| sim.member(peer).set_contains("days", &element));
 }
 
 /// Whether the writer stores a later row of its own name than the one that it writes.
@@ -42,7 +40,7 @@ fn a_node_that_waits_for_a_higher_incarnation_keeps_its_additions() {
     let mut diskless = options(Strategy::Rumor, 1_000);
     diskless.config.durable = false;
     let mut sim = Sim::start(Setup { nodes: vec![diskless; 3], ..Setup::default() });
-    sim.wait_for_switch();
+    sim.warm_up();
 
     // Each peer knows another earlier incarnation, and the writer restarts below both.
     restart_beside(&mut sim, 0, KNOWN_TO_NODE_0);

@@ -22,7 +22,7 @@ fn behind(strategy: Strategy, keys: i64, message_bytes: usize, pace: Pace, links
     options.config.max_message_bytes = message_bytes;
     options.fast_transfers = pace == Pace::RoundTrips;
     let mut sim = Sim::start(Setup { nodes: vec![options; 2], form: Form::Compact, ..Setup::default() });
-    sim.wait_for_switch();
+    sim.warm_up();
 
     sim.partition(&[0]);
     for key in 0..keys {
@@ -74,7 +74,7 @@ fn a_push_among_many_members_lists_every_row() {
     options.config.durable = false;
     options.limits = options.limits.map(|limits| Limits { nodes: NODES, known_peers: NODES, ..limits });
     let mut sim = Sim::start(Setup { nodes: vec![options; NODES], ..Setup::default() });
-    sim.wait_for_switch();
+    sim.warm_up();
     for at in 0..NODES {
         sim.put(at, at as i64, None);
     }

@@ -117,7 +117,6 @@ impl Sim {
     /// Runs commands that are separated by `&` in one transaction, and returns their replies.
     fn try_run(&mut self, at: usize, lines: &str) -> Result<Vec<String>, OperationError> {
         self.with_member(at, |member, now| {
-            assert!(member.require_level_1(now));
             let (replies, receipt) =
                 member.transact(now, |transaction| lines.split('&').map(|line| command(transaction, line)).collect());
             receipt.map(|_| replies)
@@ -125,7 +124,7 @@ impl Sim {
     }
 
     /// Runs transactions that are separated by `;`, without waiting for the disk. Returns the last reply.
-    fn send(&mut self, at: usize, lines: &str) -> String {
+    pub(super) fn send(&mut self, at: usize, lines: &str) -> String {
         let mut last_reply = String::new();
         for transaction in lines.split(';').filter(|line| !line.is_empty()) {
             last_reply = self.try_run(at, transaction).unwrap().pop().unwrap();
@@ -134,7 +133,7 @@ impl Sim {
     }
 
     /// The committed value of a key.
-    fn show(&self, at: usize, name: &str) -> String {
+    pub(super) fn show(&self, at: usize, name: &str) -> String {
         show(&self.member(at).keys(Now::monotonic_ms(0)), name)
     }
 

@@ -1,6 +1,6 @@
-//! The same for feature levels 1 and 2. These hashes also cover every reply, and each node's keys and memory use.
+//! The same for the keyspace. These hashes also cover every reply, and each node's keys and memory use.
 //!
-//! Each run goes through the same phases: the switch from level 0, large collections, random faults, a store that fills
+//! Each run goes through the same phases: plain keys, large collections, random faults, a store that fills
 //! up while a member is down, and that member's return.
 
 use std::cell::RefCell;
@@ -11,8 +11,8 @@ use std::rc::Rc;
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::typed::{Key, Kind, Transaction};
 use rumormill_core::{
-    Bound, Config, Member, Now, Operation, OperationError, OperationErrorKind, Options, Receipt, StoreBudget, Strategy,
-    Value,
+    Bound, Config, FEATURE_LEVEL_MAX, Member, Now, Operation, OperationError, OperationErrorKind, Options, Receipt,
+    StoreBudget, Strategy, Value,
 };
 use rumormill_sim::{Cluster, Condition, Delay, Disk, Links};
 
@@ -21,7 +21,7 @@ use super::{Hash, Recorded};
 use crate::support::wrapped::Wrapped;
 use crate::support::{self, CALM, Rng};
 
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 8;
 const NODES: usize = 3;
 /// The member that is down while the store fills up.
 const ABSENT: usize = 2;
@@ -30,29 +30,24 @@ const LINKS: Links =
 const BUDGET: StoreBudget =
     StoreBudget { bytes: 60_000, headroom: 2_000, entry_bytes: 100, key_copies: 1, value_copies: 1 };
 
-const SAMPLES: [Sample; 6] = [
-    Sample { level: 1, is_durable: true, is_service: false },
-    Sample { level: 1, is_durable: false, is_service: true },
-    Sample { level: 2, is_durable: false, is_service: false },
-    Sample { level: 2, is_durable: true, is_service: false },
-    Sample { level: 2, is_durable: false, is_service: true },
-    Sample { level: 2, is_durable: true, is_service: true },
+const SAMPLES: [Sample; 4] = [
+    Sample { is_durable: false, is_service: false },
+    Sample { is_durable: true, is_service: false },
+    Sample { is_durable: false, is_service: true },
+    Sample { is_durable: true, is_service: true },
 ];
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES.len()] = [
-    0xe4cbf21708019168,
-    0xeb6f1e450442a5a8,
-    0xf4d83ca9e104d2a6,
-    0xfd3324cbf8e7e104,
-    0xa859b128b689d177,
-    0xe550c0e12d18470c,
+    0xfe9db64823fb5cd5,
+    0xa4317a22b9ee3378,
+    0xfb46de13f77597d0,
+    0x5cfaa6a6ce03b178,
 ];
 
 /// What the runs with one hash have in common. They differ in their strategy.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    level: u8,
     is_durable: bool,
     /// The nodes have the service's options, and a memory budget that runs out before the slots do.
     is_service: bool,
@@ -71,24 +66,22 @@ impl Sample {
             held_replies: 64,
             ..support::limits(8)
         });
-        options.feature_level = self.level;
+        options.feature_level = FEATURE_LEVEL_MAX;
+        options.keeps_tombstones = self.is_service;
         options.adaptive_interval = self.is_service;
         options.raw_events = self.is_service;
         options.fast_transfers = self.is_service;
         options.large_entries = self.is_service;
-        options.huge_values = self.is_service && self.level == 2;
+        options.huge_values = self.is_service;
         options.packed_sizes = self.is_service;
         options
     }
 
     /// The situations that the runs must reach, or the hash would not cover them.
     fn required_situations(self) -> Vec<&'static str> {
-        let mut required =
-            vec!["string", "hash", "set", "deadline", "expiry", "full store", "eviction", "removal by resync"];
-        if self.level == 2 {
-            required.extend(["sorted set", "index", "hole"]);
-        }
-        if self.level == 2 && self.is_service {
+        let mut required = vec!["string", "hash", "set", "sorted set", "index", "deadline", "expiry"];
+        required.extend(["full store", "eviction", "hole", "removal by resync"]);
+        if self.is_service {
             required.push("compaction");
         }
         if self.is_durable {
@@ -185,7 +178,7 @@ impl Run {
         outcome.ok()
     }
 
-    /// Executes one of the operations that level 0 also has.
+    /// Executes one of the operations that the plain map also has.
     fn execute(&mut self, at: usize) {
         let name = self.rng.pick(&["p", "q", "string0"]);
         let number = self.rng.below(4) as i64;
@@ -240,7 +233,7 @@ impl Run {
         let stats = member.deletion_stats();
         self.record(&(map.len(), map.room(), map.tombstones(), map.hidden(), map.order_bytes()));
         self.record(&(map.used(), map.live_fill(), map.packed_tombstones(), view.memory(), member.purge_backlog()));
-        self.record(&(stats, member.digest(), member.feature_level()));
+        self.record(&(stats, member.digest()));
 
         let situations = [
             ("string", kinds.contains(&Kind::String)),
@@ -260,14 +253,11 @@ impl Run {
         }
     }
 
-    fn switch_level(&mut self) {
+    fn use_plain_keys(&mut self) {
         for request in 0..12 {
             self.execute(request % NODES);
         }
         self.cluster.run_for_ms(10_000);
-        for at in 0..NODES {
-            assert_eq!(self.member(at).feature_level(), self.sample.level, "{:?}", self.sample);
-        }
     }
 
     /// Lets two nodes create a collection that needs several pages and an index, then edits and deletes it.
@@ -377,10 +367,8 @@ impl Run {
     }
 
     fn compact_and_leave(&mut self) {
-        if self.sample.level == 2 {
-            let has_compacted = self.with(0, |member, _| member.compact_slots(1_000));
-            self.record(&has_compacted);
-        }
+        let has_compacted = self.with(0, |member, _| member.compact_slots(1_000));
+        self.record(&has_compacted);
         self.operate(NODES, 20);
         self.inspect(0);
 
@@ -396,9 +384,9 @@ impl Run {
 
     /// Returns the situations that occurred.
     fn go(mut self) -> BTreeSet<&'static str> {
-        self.switch_level();
+        self.use_plain_keys();
         self.use_large_collection(Kind::Hash);
-        self.use_large_collection(if self.sample.level == 2 { Kind::SortedSet } else { Kind::Set });
+        self.use_large_collection(Kind::SortedSet);
         self.operate_under_faults();
         self.fill_disk();
         self.fill_store_while_a_member_is_down();

@@ -13,7 +13,7 @@ use std::path::Path;
 use rumormill_core::data_type::Application;
 use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Config, ConfigError, Member, Node, Options, Strategy};
+use rumormill_core::{Config, ConfigError, FEATURE_LEVEL_MAX, Member, Node, Options, Strategy};
 pub(crate) use rumormill_sim::seeds::{reseed, sample, seeds};
 use rumormill_sim::{Cluster, Delay, Delivery, Links, Seat, State};
 
@@ -34,6 +34,25 @@ pub(crate) enum Start {
 
 impl Start {
     pub(crate) const ALL: [Self; 2] = [Self::Listed, Self::Alone];
+}
+
+/// The protocol with which a node is created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    PlainMap,
+    Keyspace,
+}
+
+impl Protocol {
+    pub(crate) const ALL: [Self; 2] = [Self::PlainMap, Self::Keyspace];
+
+    /// The value of [`Options::feature_level`] that chooses it.
+    pub(crate) fn feature_level(self) -> u8 {
+        match self {
+            Self::PlainMap => 0,
+            Self::Keyspace => FEATURE_LEVEL_MAX,
+        }
+    }
 }
 
 /// A node with these capacities, and otherwise the default options.

@@ -96,29 +96,6 @@ fn full_stores_recover_once_their_keys_are_deleted() {
 }
 
 #[test]
-fn stores_that_fill_before_the_switch_reach_the_higher_level() {
-    for filling in [Filling::Keys, Filling::ExpiringKeys] {
-        let mut options = options(2, Strategy::Rumor, filling);
-        options.feature_level = 2;
-        let mut sim = Sim::with_options(2, 1, CALM, options);
-        sim.partition(&[0]);
-        let written = fill(&mut sim, filling);
-        sim.run_for_ms(2_000);
-        sim.heal();
-
-        sim.run_for_ms(30_000);
-        assert!(sim.nodes().all(|node| node.feature_level() == 2));
-        // The first node to switch has all keys. The other stops growing when it follows.
-        assert!(sim.nodes().any(|node| node.store().map.len() == 2 * KEYS));
-
-        if filling == Filling::Keys {
-            delete(&mut sim, &written);
-        }
-        assert_recovers(&mut sim);
-    }
-}
-
-#[test]
 fn local_writes_do_not_use_the_headroom() {
     for (filling, limit) in [(Filling::Keys, "16"), (Filling::Strings, "120")] {
         let mut sim = Sim::with_options(2, 1, CALM, options(2, Strategy::Rumor, filling));

@@ -13,7 +13,7 @@ use crate::support::{CALM, limits, reseed};
 const KEYS: usize = 64;
 /// A quarter of [`KEYS`].
 const KEPT: usize = 16;
-/// Far more than a calm cluster needs to converge, or to switch to another feature level.
+/// Far more than a calm cluster needs to converge.
 const RECOVERY_MS: u64 = 60_000;
 
 /// The options of the program `rumormill`, with a small store.
@@ -223,27 +223,22 @@ fn a_node_without_the_option_purges_the_tombstones_that_it_fetches() {
 }
 
 #[test]
-fn a_full_store_with_kept_tombstones_switches_to_a_higher_level_and_frees_them() {
-    for level in 1..=FEATURE_LEVEL_MAX {
-        let mut options = with_disk(options(Strategy::Rumor));
-        let mut nodes = Nodes::new(3, options);
-        nodes.churn(0, 0..KEPT as i64);
-        for key in 100..100 + KEYS as i64 {
-            nodes.write(1, key, 1);
-            nodes.cluster.run_for_ms(50);
-        }
-        nodes.settle();
-
-        options.feature_level = level;
-        for at in 0..3 {
-            nodes.start(at, options);
-            nodes.settle();
-        }
-
-        assert_eq!(nodes.tombstones(), [0; 3], "level {level}");
-        for at in 0..3 {
-            assert_eq!(nodes.member(at).feature_level(), level);
-            assert_eq!(nodes.member(at).store().map.len(), KEYS, "level {level}");
-        }
+fn a_full_store_with_kept_tombstones_is_converted_to_the_keyspace_whole() {
+    let mut options = with_disk(options(Strategy::Rumor));
+    let mut nodes = Nodes::new(3, options);
+    nodes.churn(0, 0..KEPT as i64);
+    for key in 100..100 + KEYS as i64 {
+        nodes.write(1, key, 1);
+        nodes.cluster.run_for_ms(50);
     }
+    nodes.settle();
+
+    options.feature_level = FEATURE_LEVEL_MAX;
+    for at in 0..3 {
+        nodes.start(at, options);
+    }
+    nodes.settle();
+
+    assert_eq!([0, 1, 2].map(|at| nodes.member(at).store().map.len()), [KEYS; 3]);
+    assert_eq!(nodes.tombstones(), [KEPT; 3]);
 }

@@ -9,7 +9,7 @@ use crate::support::one::{One, config, view};
 
 const KEY: Value<'_> = Value::Text("k");
 
-/// A node at level 0, and its only peer `n2`, whose messages the test writes.
+/// A node with the plain map, and its only peer `n2`, whose messages the test writes.
 struct Scripted {
     one: One,
     incarnation: u64,

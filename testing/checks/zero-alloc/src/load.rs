@@ -50,7 +50,7 @@ impl Client {
                 write!(body, r#""type":"broadcast","message":{value}"#)
             }
         } else if self.feature_level > 0 && self.requests % 20 == 1 {
-            self.level_1(&mut body)
+            self.short_lived(&mut body)
         } else {
             match self.below(17) {
                 0..4 => write!(body, r#""type":"broadcast","message":{value}"#),
@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// Writes a request for short-lived keys, named counters or named sets. No short-lived key is used twice.
-    fn level_1(&mut self, body: &mut String) -> std::fmt::Result {
+    fn short_lived(&mut self, body: &mut String) -> std::fmt::Result {
         let (round, name) = (self.requests / 200, self.below(8));
         match self.requests / 20 % 10 {
             0 => write!(body, r#""type":"kv_write","key":"expiring {round}","value":1,"ttl":1"#),

@@ -5,7 +5,7 @@
 //! allocator and a thread that sends the counts on request. The parent plays the clients and the two other nodes of the
 //! cluster, which are real nodes.
 //!
-//! With `--feature-level 1` the load also has TTL writes, short-lived keys and named counters.
+//! With `--feature-level 2` the load also has TTL writes, short-lived keys and named counters.
 //!
 //! With `--data-dir` the store allocates occasionally, but never for a request or for each write. Its buffers for a
 //! batch and for a fragment grow to the largest one so far, and the B-trees that list the log's 64 KiB segments
@@ -27,7 +27,7 @@ use rumormill::options::Options;
 /// The number of client requests before and during counting.
 const WARM_UP: u64 = 100_000;
 const COUNTED: u64 = 300_000;
-/// The same at feature level 1, where the load is paced so that TTLs and check-ins elapse however fast the machine is.
+/// The same with the keyspace, where the load is paced so that TTLs and check-ins elapse however fast the machine is.
 const PACED_WARM_UP: u64 = 40_000;
 const PACED_COUNTED: u64 = 60_000;
 const PACED_BATCH_INTERVAL: Duration = Duration::from_millis(4);
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
     if feature_level > 0 {
         let (check_ins, expired) = (peers.check_ins - check_ins, peers.expired() - expired);
         println!("{check_ins} check-in requests from the node, {expired} expired keys");
-        assert!(check_ins > 0 && expired > 0, "the load did not exercise feature level 1");
+        assert!(check_ins > 0 && expired > 0, "the load did not exercise the keyspace");
     }
     runner.settle(&mut client, &mut peers);
     let (sent, received) = (peers.sent - sent, peers.received - received);

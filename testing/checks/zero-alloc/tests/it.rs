@@ -19,13 +19,7 @@ fn mixed_lines_allocate_nothing() {
 
 #[test]
 #[ignore = "slow; the gate runs it"]
-fn ttls_and_deletions_allocate_nothing_at_level_1() {
-    runs(&["--feature-level", "1"]);
-}
-
-#[test]
-#[ignore = "slow; the gate runs it"]
-fn ttls_and_deletions_allocate_nothing_at_level_2() {
+fn ttls_and_deletions_allocate_nothing_in_the_keyspace() {
     runs(&["--feature-level", "2"]);
 }
 

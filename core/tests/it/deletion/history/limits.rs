@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::{Change, Item, Kind, Mark, Origin, Source, Version, Witness};
 use crate::deletion::plan::Data;
+use crate::support::Protocol;
 
 /// The documented cases that the faults of the search can cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,14 +56,12 @@ impl Limit {
         }
     }
 
-    fn exists_at(self, level: u8) -> bool {
+    fn exists_in(self, protocol: Protocol) -> bool {
         match self {
             Self::SlowWriteAfterPurge | Self::NewerWriteOnItsWay => true,
-            // Only level 2 has the holes that prevent it.
-            Self::NewerWriteLost => level < 2,
-            // At level 0, the watermark stops such a write.
-            Self::UnknownWriteAfterPurge => level > 0,
-            _ => level == 0,
+            // The plain map's watermark stops such a write.
+            Self::UnknownWriteAfterPurge => protocol == Protocol::Keyspace,
+            _ => protocol == Protocol::PlainMap,
         }
     }
 }
@@ -70,7 +69,7 @@ impl Limit {
 /// What the limits depend on, apart from the history of the item.
 #[derive(Clone, Copy)]
 pub(in crate::deletion) struct Circumstances {
-    pub(in crate::deletion) level: u8,
+    pub(in crate::deletion) protocol: Protocol,
     /// The highest watermark that any process has had; 0 while nothing is purged.
     pub(in crate::deletion) watermark_us: u64,
 }
@@ -155,7 +154,7 @@ impl Item {
     }
 
     /// Whether `value` exists only in the message of a dead process that has just delivered it, after the purge of its
-    /// deletion. From level 1 on, a node ignores a write at or below its watermark only if it has marked the dot.
+    /// deletion. The keyspace ignores a write at or below its watermark only if it has marked the dot.
     fn is_unknown_write_after_purge(&self, witness: &Witness<'_>, value: Version) -> bool {
         let is_known = |write: &Change| {
             let is_on_disk = write.origin.is_on_disk && !write.is_orphaned;
@@ -251,7 +250,7 @@ impl Item {
         let is_from_old_disk = self.shown_before_restart[seat] > Some(value);
         limits.extend(is_from_old_disk.then_some(Limit::UnsavedDeletion));
 
-        limits.retain(|limit| limit.exists_at(circumstances.level));
+        limits.retain(|limit| limit.exists_in(circumstances.protocol));
         limits
     }
 
@@ -271,6 +270,6 @@ impl Item {
             (self.data == Data::Keys && writes().count() > 1).then_some(Limit::TiedWrites),
             self.is_overwritten(value).then_some(Limit::NewerWriteOnItsWay),
         ];
-        limits.into_iter().flatten().filter(|limit| limit.exists_at(circumstances.level)).collect()
+        limits.into_iter().flatten().filter(|limit| limit.exists_in(circumstances.protocol)).collect()
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Circumstances, Finding, Item, Kind, Limit, Mark, Origin, Reading, Source, Span, Version, Witness};
 use crate::deletion::plan::Data;
+use crate::support::Protocol;
 
 const WRITER: usize = 0;
 const READER: usize = 1;
@@ -30,10 +31,12 @@ fn purger(seat: usize) -> Witness<'static> {
 }
 
 impl Story {
-    /// At level 0, the writer and the reader show a value. Some node has purged up to [`DELETION`].
+    /// With the plain map, the writer and the reader show a value. Some node has purged up to [`DELETION`].
     fn written(data: Data) -> Self {
-        let mut story =
-            Self { item: Item::new(data), circumstances: Circumstances { level: 0, watermark_us: DELETION } };
+        let mut story = Self {
+            item: Item::new(data),
+            circumstances: Circumstances { protocol: Protocol::PlainMap, watermark_us: DELETION },
+        };
         story.change(WRITER, Kind::Write, VALUE);
         story.read(process(READER), Some(VALUE));
         story
@@ -71,18 +74,18 @@ impl Story {
         }
     }
 
-    /// Asserts that this limit applies for `span`, but not for longer, without a purge, or above `level_max`.
-    fn assert_excused(mut self, limit: Limit, span: Span, level_max: u8) {
+    /// Asserts that this limit applies for `span`, but not for longer, without a purge, or outside `protocols`.
+    fn assert_excused(mut self, limit: Limit, span: Span, protocols: &[Protocol]) {
         assert_eq!(self.excuse(span), Some(limit));
 
         for longer in [Span::UntilPause, Span::Permanent].into_iter().filter(|longer| *longer > span) {
             assert_eq!(self.excuse(longer), None, "{longer:?}");
         }
-        for level in 1..=2 {
-            self.circumstances.level = level;
-            assert_eq!(self.excuse(span) == Some(limit), level <= level_max, "level {level}");
+        for protocol in Protocol::ALL {
+            self.circumstances.protocol = protocol;
+            assert_eq!(self.excuse(span) == Some(limit), protocols.contains(&protocol), "{protocol:?}");
         }
-        self.circumstances = Circumstances { level: 0, watermark_us: VALUE - 1 };
+        self.circumstances = Circumstances { protocol: Protocol::PlainMap, watermark_us: VALUE - 1 };
         assert_eq!(self.excuse(span), None, "without a purge");
     }
 }
@@ -104,7 +107,7 @@ fn a_brief_return_is_excused_after_a_purge_behind_a_gap() {
         story
     };
 
-    returns_to(purger(READER)).assert_excused(Limit::PurgeBehindGap, Span::Brief, 0);
+    returns_to(purger(READER)).assert_excused(Limit::PurgeBehindGap, Span::Brief, &[Protocol::PlainMap]);
     assert_eq!(returns_to(process(READER)).excuse(Span::Brief), None, "another node has purged");
 }
 
@@ -120,7 +123,7 @@ fn a_dead_process_is_excused_only_before_the_receiver_has_the_watermark() {
     let before = late_message(Story::deleted(), Source::DeadProcess, 0);
     let after = late_message(Story::deleted(), Source::DeadProcess, DELETION);
 
-    before.assert_excused(Limit::LateMessageOfDeadProcess, Span::Permanent, 0);
+    before.assert_excused(Limit::LateMessageOfDeadProcess, Span::Permanent, &[Protocol::PlainMap]);
     assert_eq!(after.excuse(Span::Brief), None);
 }
 
@@ -143,13 +146,16 @@ fn a_live_peer_is_excused_only_if_it_has_deleted_the_value_since() {
     with_stale_peer.read(process(THIRD), Some(VALUE));
     let current = late_message(with_stale_peer, Source::LivePeer { seat: THIRD }, 0);
 
-    late.assert_excused(Limit::LateMessageOfLivePeer, Span::UntilPause, 0);
+    late.assert_excused(Limit::LateMessageOfLivePeer, Span::UntilPause, &[Protocol::PlainMap]);
     assert_eq!(current.excuse(Span::Brief), None);
 }
 
-/// At level 1, the writer crashes with a write that no other node has received, and the third node deletes the key.
+/// In the keyspace, the writer crashes with a write that no other node has received, and the third node deletes the key.
 fn deleted_after_crash(data: Data) -> Story {
-    let mut story = Story { item: Item::new(data), circumstances: Circumstances { level: 1, watermark_us: DELETION } };
+    let mut story = Story {
+        item: Item::new(data),
+        circumstances: Circumstances { protocol: Protocol::Keyspace, watermark_us: DELETION },
+    };
     story.change(WRITER, Kind::Write, VALUE);
     story.item.record_marks(&process(WRITER));
     story.lose(process(WRITER));
@@ -168,15 +174,15 @@ fn excuse_for_arrival(mut story: Story, witness: Witness<'_>) -> Option<Limit> {
 }
 
 #[test]
-fn an_unknown_write_may_survive_its_purged_deletion_from_level_1_on() {
+fn an_unknown_write_may_survive_its_purged_deletion_only_in_the_keyspace() {
     let mut story = deleted_after_crash(Data::Keys);
 
     story.read(late_receiver(), Some(VALUE));
 
-    for level in 0..=2 {
-        story.circumstances.level = level;
-        let expected = (level > 0).then_some(Limit::UnknownWriteAfterPurge);
-        assert_eq!(story.excuse(Span::Permanent), expected, "level {level}");
+    for protocol in Protocol::ALL {
+        story.circumstances.protocol = protocol;
+        let expected = (protocol == Protocol::Keyspace).then_some(Limit::UnknownWriteAfterPurge);
+        assert_eq!(story.excuse(Span::Permanent), expected, "{protocol:?}");
     }
 }
 
@@ -215,7 +221,7 @@ fn an_old_disk_is_excused_only_if_its_node_had_shown_the_deletion() {
     let mut unseen = Story::written(Data::Keys);
     unseen.change(WRITER, Kind::Deletion, DELETION);
 
-    restart(Story::deleted()).assert_excused(Limit::UnsavedDeletion, Span::UntilPause, 0);
+    restart(Story::deleted()).assert_excused(Limit::UnsavedDeletion, Span::UntilPause, &[Protocol::PlainMap]);
     assert_eq!(restart(unseen).excuse(Span::UntilPause), None);
 }
 
@@ -234,7 +240,7 @@ fn a_forgotten_newcomer_excuses_only_its_own_writes_so_far() {
     later.item.record_forgotten_newcomer(WRITER);
     later.change(WRITER, Kind::Write, NEWER);
 
-    returns(earlier).assert_excused(Limit::ForgottenNewcomer, Span::Permanent, 0);
+    returns(earlier).assert_excused(Limit::ForgottenNewcomer, Span::Permanent, &[Protocol::PlainMap]);
     assert_eq!(returns(foreign).excuse(Span::Permanent), None);
     assert_eq!(returns(later).excuse(Span::Permanent), None);
 }
@@ -248,7 +254,7 @@ fn a_former_member_is_excused_only_if_it_has_missed_a_purged_deletion() {
         story
     };
 
-    returns(None, Mark::Missing).assert_excused(Limit::StaleFormerMember, Span::UntilPause, 0);
+    returns(None, Mark::Missing).assert_excused(Limit::StaleFormerMember, Span::UntilPause, &[Protocol::PlainMap]);
     assert_eq!(returns(None, Mark::InFrontier).excuse(Span::Brief), None, "it has received the deletion");
     assert_eq!(returns(Some(DELETION), Mark::Missing).excuse(Span::Brief), None, "the tombstone is still stored");
 }
@@ -262,7 +268,7 @@ fn a_write_of_a_former_member_may_stay_if_the_purging_node_had_not_applied_it() 
     story.item.record_purges_without(&Witness { mark_of, ..purger(WRITER) }, None, &|_| Mark::Missing);
     story.read(process(READER), Some(NEWER));
 
-    story.assert_excused(Limit::WriteOfFormerMember, Span::Permanent, 0);
+    story.assert_excused(Limit::WriteOfFormerMember, Span::Permanent, &[Protocol::PlainMap]);
 }
 
 #[test]
@@ -275,7 +281,11 @@ fn a_slow_write_is_excused_only_after_a_deletion_and_its_purge() {
     let mut deleted_later = arrives_at(Story::written(Data::Keys), purger(READER));
     deleted_later.change(WRITER, Kind::Deletion, DELETION);
 
-    arrives_at(Story::deleted(), purger(READER)).assert_excused(Limit::SlowWriteAfterPurge, Span::Permanent, 2);
+    arrives_at(Story::deleted(), purger(READER)).assert_excused(
+        Limit::SlowWriteAfterPurge,
+        Span::Permanent,
+        &Protocol::ALL,
+    );
     assert_eq!(arrives_at(Story::deleted(), process(READER)).excuse(Span::Brief), None, "before the purge");
     assert_eq!(arrives_at(Story::written(Data::Keys), purger(READER)).excuse(Span::Brief), None, "no deletion");
     assert_eq!(deleted_later.excuse(Span::Brief), None);
@@ -296,7 +306,7 @@ fn a_deleted_value_may_beat_only_a_slow_write_that_follows_its_deletion_and_purg
     before_deletion.change(WRITER, Kind::Deletion, DELETION);
 
     let story = replaces_slow_write(after_deletion, purger(READER));
-    story.assert_excused(Limit::DeletedValueBeatsOlderOne, Span::Permanent, 0);
+    story.assert_excused(Limit::DeletedValueBeatsOlderOne, Span::Permanent, &[Protocol::PlainMap]);
     assert_eq!(replaces_slow_write(before_purge, process(READER)).excuse(Span::Brief), None);
     assert_eq!(replaces_slow_write(before_deletion, purger(READER)).excuse(Span::Brief), None);
 }
@@ -330,7 +340,7 @@ fn a_loss_is_excused_only_if_a_lost_node_had_replaced_the_value() {
     };
     let only_its_own = |origin: Origin| if origin.author == THIRD { Mark::InFrontier } else { Mark::Missing };
 
-    lost_with(process(THIRD).mark_of).assert_excused(Limit::NewerWriteLost, Span::Permanent, 1);
+    lost_with(process(THIRD).mark_of).assert_excused(Limit::NewerWriteLost, Span::Permanent, &[Protocol::PlainMap]);
     assert_eq!(lost_with(&only_its_own).excuse(Span::Permanent), None);
 }
 
@@ -343,7 +353,11 @@ fn a_tie_excuses_the_loss_of_a_key_but_not_of_an_element() {
         story
     };
 
-    lost_after_second_write(Data::Keys, VALUE).assert_excused(Limit::TiedWrites, Span::Permanent, 0);
+    lost_after_second_write(Data::Keys, VALUE).assert_excused(
+        Limit::TiedWrites,
+        Span::Permanent,
+        &[Protocol::PlainMap],
+    );
     assert_eq!(lost_after_second_write(Data::Keys, VALUE + 1).excuse(Span::Permanent), None);
     assert_eq!(lost_after_second_write(Data::Elements, VALUE).excuse(Span::Permanent), None);
 }
@@ -357,7 +371,7 @@ fn only_an_overwritten_value_may_be_missing_briefly() {
     let mut overwritten = Story::written(Data::Keys);
     overwritten.change(WRITER, Kind::Write, NEWER);
 
-    vanishes(overwritten).assert_excused(Limit::NewerWriteOnItsWay, Span::Brief, 2);
+    vanishes(overwritten).assert_excused(Limit::NewerWriteOnItsWay, Span::Brief, &Protocol::ALL);
     assert_eq!(vanishes(Story::written(Data::Keys)).excuse(Span::Brief), None);
 }
 

@@ -7,6 +7,7 @@ use super::{ELEMENT_STAMP_US, SET, Seat, Status, World};
 use crate::deletion::history::{Circumstances, Mark, Origin, Reading, Source, Span, Witness};
 use crate::deletion::plan::{Data, Fault};
 use crate::deletion::process::Process;
+use crate::support::Protocol;
 use crate::support::wrapped::Wrapped;
 
 /// What the process in `seat` knows of a change.
@@ -45,7 +46,7 @@ impl World {
         let relapsed_item = if has_changed { self.read_items(seat) } else { None };
 
         // A skip or a losing write is marked without changing the digest.
-        if self.plan.level > 0 {
+        if self.plan.protocol == Protocol::Keyspace {
             self.record_marks(seat);
         }
 
@@ -78,7 +79,7 @@ impl World {
     }
 
     pub(super) fn circumstances(&self) -> Circumstances {
-        Circumstances { level: self.plan.level, watermark_us: self.watermark_us }
+        Circumstances { protocol: self.plan.protocol, watermark_us: self.watermark_us }
     }
 
     /// The timestamp of the item's value, if the node has one.

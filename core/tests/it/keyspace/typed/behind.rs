@@ -1,4 +1,4 @@
-//! Feature level 2: a node that is behind does not harm the others.
+//! A node that is behind does not harm the others.
 
 use super::*;
 
@@ -39,7 +39,7 @@ fn after_maintenance(strategy: Strategy, nodes: usize) -> Sim {
     options.config.max_message_bytes = min_message_bytes(&options) + 500;
     let links = Links { delay: Delay::Uniform { least_us: 5_000, most_us: 10_000 }, ..LAN };
     let mut sim = Sim::start(Setup { nodes: vec![options; nodes], links, form: Form::Compact, ..Setup::default() });
-    sim.wait_for_switch();
+    sim.warm_up();
 
     log_in(&mut sim, 0, 5_000);
     fill(&mut sim, 0, 190, "set old-PAGE x 5000");
@@ -97,7 +97,7 @@ fn after_evicting_sets(max_hole_bytes: Option<usize>) -> Sim {
     options.packed_sizes = true;
     options.limits = options.limits.map(|limits| Limits { store_text_bytes: 1 << 16, ..limits });
     let mut sim = Sim::start(Setup { nodes: vec![options; 3], form: Form::Compact, ..Setup::default() });
-    sim.wait_for_switch();
+    sim.warm_up();
 
     for member in 0..1_000 {
         sim.send(0, &format!("sadd u{} m{member}; sadd permanent m{member}", member % 10));
@@ -157,7 +157,7 @@ fn holes_that_no_member_knows_close_on_many_slow_links() {
     let mut options = options(Strategy::Rumor, 10);
     options.limits = options.limits.map(|limits| Limits { nodes: NODES, rows: 4 * NODES, ..limits });
     let mut sim = Sim::start(Setup { nodes: vec![options; NODES], form: Form::Compact, ..Setup::default() });
-    sim.wait_for_switch();
+    sim.warm_up();
 
     // A member is down when the session expires, so the others evict it without a confirmation.
     sim.send(0, "set session x 5000");
@@ -223,7 +223,7 @@ fn receive_hole_beyond_gap(sim: &mut Sim, epoch: u64) {
 fn holes_close_in_rows_that_no_member_knows() {
     for (strategy, form) in each_strategy_with(Form::ALL) {
         let mut sim = Sim::start(Setup { nodes: vec![options(strategy, 200); 3], form, ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
 
         // The partition keeps node 1 from forwarding the skips.
         sim.partition(&[1]);
@@ -274,7 +274,7 @@ fn partitioned_updates_survive_the_local_expiry_of_their_key() {
     for strategy in Strategy::ALL {
         let mut sim =
             Sim::start(Setup { nodes: vec![options(strategy, 200); 4], form: Form::Compact, ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
 
         sim.send(0, "hset h f old & expire h 4000; set n 1 4000; set brief x 1");
         log_in(&mut sim, 0, 5_000);
@@ -328,7 +328,7 @@ fn a_value_survives_if_its_successor_is_lost_during_a_catch_up() {
     let mut options = options(Strategy::Relay, 1_000);
     options.config.max_message_bytes = min_message_bytes(&options);
     let mut sim = Sim::start(Setup { nodes: vec![options; 3], form: Form::Compact, ..Setup::default() });
-    sim.wait_for_switch();
+    sim.warm_up();
 
     // Only n0 and n1 store the first value.
     sim.crash(2);
@@ -367,7 +367,7 @@ fn a_repair_fetches_what_a_relayed_partial_transfer_has_skipped() {
         let mut options = options(Strategy::Relay, 1_000);
         options.config.max_message_bytes = min_message_bytes(&options);
         let mut sim = Sim::start(Setup { nodes: vec![options; 4], form: Form::Compact, ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
 
         sim.send(0, "set lock first");
         sim.run_for_ms(3_000);
@@ -466,7 +466,7 @@ fn a_transaction_arrives_whole_if_it_fits_into_a_message() {
         let mut options = options(strategy, 600 * keys);
         options.config.max_message_bytes = min_message_bytes(&options) + spare_message_bytes;
         let mut sim = Sim::start(Setup { nodes: vec![options; 2], form: Form::Compact, ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
 
         sim.partition(&[0]);
         let lines: Vec<_> = (0..keys).map(|key| format!("set PAGE-{key} {}", "x".repeat(value_bytes))).collect();
@@ -489,7 +489,7 @@ fn a_node_that_restarts_into_a_busy_cache_refuses_no_entry() {
     let mut options = options(Strategy::Relay, 1_000);
     options.fast_transfers = true;
     let mut sim = Sim::start(Setup { nodes: vec![options; 3], form: Form::Compact, ..Setup::default() });
-    sim.wait_for_switch();
+    sim.warm_up();
 
     let mut pages = 0_usize..;
     let mut write = |sim: &mut Sim| {

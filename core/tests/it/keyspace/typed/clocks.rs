@@ -28,7 +28,7 @@ fn assert_later_write_wins(sim: &mut Sim) {
 fn a_clock_a_day_ahead_does_not_move_the_timestamps_of_others() {
     for command in ["incr other 1", "del other", "set other x 100"] {
         let mut sim = Sim::start(Setup { nodes: vec![options(Strategy::Relay, 100); 5], ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
 
         sim.set_clock(4, Some(DAY_US));
         sim.send(4, "get other");

@@ -78,18 +78,3 @@ fn increments_that_were_concurrent_to_the_end_of_their_field_are_freed() {
         assert_eq!([0, 1, 2].map(|at| sim.used(at)), [entries; 3], "{start}, {end}, staged: {is_staged}");
     }
 }
-
-#[test]
-fn the_new_types_are_refused_at_level_1() {
-    let mut options = options(Strategy::Rumor, 100);
-    options.feature_level = 1;
-    let mut sim = Sim::start(Setup { nodes: vec![options; 2], ..Setup::default() });
-    sim.wait_for_switch();
-
-    for line in ["incrf k 1", "hincr k f 1", "hincrf k f 1", "zadd k a 1", "zincr k a 1"] {
-        assert_eq!(sim.send(0, line), "Err(FeatureLevel)");
-    }
-
-    sim.run_for_ms(100);
-    assert_eq!(sim.used(0), 0);
-}

@@ -21,16 +21,14 @@ fn a_node_matches_the_model_of_the_merge_rules() {
     assert!(evicted > 0);
 }
 
-/// A cluster at level 2 that stores one key, `other`.
+/// A cluster that stores one key, `other`.
 fn start(nodes: usize, keys: usize) -> Sim {
-    let mut options = options(Strategy::Rumor, keys);
-    options.feature_level = 2;
+    let options = options(Strategy::Rumor, keys);
     let mut sim = Sim::start(Setup { nodes: vec![options; nodes], ..Setup::default() });
 
     sim.run_for_ms(5_000);
     sim.send(0, "set other x");
     sim.run_for_ms(1_000);
-    assert_eq!(sim.member(0).feature_level(), 2);
     sim
 }
 
@@ -213,12 +211,11 @@ fn a_transaction_beyond_the_log_or_budget_is_refused_with_the_reason() {
 #[test]
 fn staged_members_reserve_only_what_they_will_be_charged() {
     let mut options = options(Strategy::Rumor, 10_000);
-    options.feature_level = 2;
     options.packed_sizes = true;
     let mut sim = Sim::start(Setup { nodes: vec![options; 2], ..Setup::default() });
     sim.budget = Some(StoreBudget { bytes: 60_000, headroom: 0, entry_bytes: 112, key_copies: 1, value_copies: 1 });
     sim.restart(0);
-    sim.wait_for_switch();
+    sim.warm_up();
 
     let accepted = sim.with_member(0, |member, now| {
         // The second write is rolled back, and returns its share to the third.

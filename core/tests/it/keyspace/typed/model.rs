@@ -80,7 +80,6 @@ impl Generation {
 struct History {
     /// Newest first.
     generations: Vec<Generation>,
-    is_level_2: bool,
 }
 
 /// Which values an addition accepts. An integer can only be added to an integer.
@@ -100,7 +99,7 @@ impl History {
         });
 
         // A head joins an older head of its kind, or a root to which it can be added. All older generations lose.
-        let is_summand = |root: &Generation| root.integer().is_some() || self.is_level_2 && root.number().is_some();
+        let is_summand = |root: &Generation| root.number().is_some();
         let joins = |newer: &Generation, older: &Generation| {
             !newer.is_root && newer.kind == older.kind && (!older.is_root || is_summand(older))
         };
@@ -124,7 +123,7 @@ impl History {
     /// The value of a field, as a root.
     fn field(&self, name: &[u8]) -> Option<Generation> {
         let generations = self.generations.iter().filter_map(|generation| generation.members.get(name).cloned());
-        let mut field = Self { generations: generations.collect(), is_level_2: true };
+        let mut field = Self { generations: generations.collect() };
         field.settle(0);
         Some(Generation::root(&field.value()?.string, None))
     }
@@ -213,8 +212,7 @@ fn command(tx: &mut Transaction<'_, Heap>, model: &mut Model, [what, at, x, y]: 
     let decimal = Decimal::parse(half.to_string().as_bytes()).expect("the decimal parses");
     let number = |sum: Decimal| sum.to_string().parse::<f64>().expect("the decimal parses");
 
-    // The commands from 16 on need feature level 2.
-    let choice = if history.is_level_2 && what >= 80 { 16 + what % 10 } else { what % 16 };
+    let choice = if what >= 80 { 16 + what % 10 } else { what % 16 };
     match choice {
         16 => assert_eq!(
             tx.increment_decimal(&key, decimal).ok().map(number),
@@ -357,11 +355,11 @@ enum Stored {
 }
 
 /// A generation that another node has created, and its entries.
-fn concurrent(stamp_us: u64, now_ms: u64, is_level_2: bool, [_, at, x, y]: [u8; 4]) -> (Generation, Vec<TextForm>) {
+fn concurrent(stamp_us: u64, now_ms: u64, [_, at, x, y]: [u8; 4]) -> (Generation, Vec<TextForm>) {
     let key = pick(&["a", "ab", "\u{fdd0}k1sa", "\u{fdd0}k0b/w=="], at);
     let head = format!("\u{fdd0}g{}{}{}{key}", base32(stamp_us, 13), base32(99, 7), base32(key.len() as u64, 5));
 
-    let is_sorted = is_level_2 && x >= 176;
+    let is_sorted = x >= 176;
     let mut generation =
         Generation::head(if is_sorted { Kind::SortedSet } else { pick(&[Kind::String, Kind::Hash, Kind::Set], x) });
     let mut entries = Vec::new();
@@ -457,7 +455,7 @@ impl Run {
                 return;
             }
             let stamp_us = oldest_us.or(now.wall_us).expect("the node has a wall clock");
-            let (generation, entries) = concurrent(stamp_us, member.keys(now).now_ms(), model[0].is_level_2, step);
+            let (generation, entries) = concurrent(stamp_us, member.keys(now).now_ms(), step);
 
             for (key, value) in &entries {
                 let value = match value {
@@ -543,7 +541,7 @@ impl Run {
 }
 
 /// Runs the steps of a script, and returns how many entries were evicted since the last restart. The first byte selects
-/// the feature level, and whether the node has no peer, a running one or one that is down.
+/// whether the node keeps tombstones, and whether it has no peer, a running one or one that is down.
 ///
 /// # Panics
 /// If the node differs from the model.
@@ -554,12 +552,13 @@ pub fn check(script: &[u8]) -> u64 {
     let (nodes, running) = pick(&[(1, 1), (2, 2), (2, 1)], setup / 2);
     let mut options = Options::new(Config { durable: true, ..Config::default() });
     options.limits = Some(LIMITS);
-    options.feature_level = 1 + setup % 2;
+    options.feature_level = rumormill_core::FEATURE_LEVEL_MAX;
+    options.keeps_tombstones = setup % 2 == 0;
     options.packed_sizes = setup / 6 % 3 == 2;
 
     let cluster =
         Cluster::vacant(["n1", "n2"].into_iter().take(nodes), Links::default(), rumormill_sim::seeds::reseed(1));
-    let model = std::array::from_fn(|_| History { generations: Vec::new(), is_level_2: options.feature_level == 2 });
+    let model = std::array::from_fn(|_| History { generations: Vec::new() });
     let mut run = Run { cluster, options, model, oldest_us: 1_000, has_peer: running > 1 };
 
     for at in 0..nodes {
@@ -568,9 +567,6 @@ pub fn check(script: &[u8]) -> u64 {
     }
 
     run.pause(5_000);
-    let has_switched =
-        run.with(0, |member, now, _| member.require_level_2(now) || member.require_level_1(now) && setup % 2 == 0);
-    assert!(has_switched);
     for at in running..nodes {
         run.cluster.crash(at);
     }

@@ -277,17 +277,16 @@ fn a_named_counter_loses_its_windows_and_keeps_the_rest() {
 }
 
 #[test]
-fn typed_writes_fail_at_level_0() {
-    let mut old = options(Strategy::Relay, 100);
-    old.feature_level = 0;
-    let mut sim = Sim::start(Setup { nodes: vec![options(Strategy::Relay, 100), old], ..Setup::default() });
+fn typed_writes_fail_with_the_plain_map() {
+    let mut plain = options(Strategy::Relay, 100);
+    plain.feature_level = 0;
+    let mut sim = Sim::start(Setup { nodes: vec![plain; 2], ..Setup::default() });
     sim.execute(0, Operation::Put { key: Value::Text("k"), value: Value::Int(4), ttl_ms: None }).unwrap();
     sim.run_for_ms(5_000);
 
     sim.with_member(0, |member, now| {
-        assert!(!member.require_level_1(now));
         let (_, receipt) = member.transact(now, |transaction| command(transaction, "incr k 1"));
-        assert_eq!(receipt.unwrap_err().kind(), OperationErrorKind::FeatureLevel);
+        assert_eq!(receipt.unwrap_err().kind(), OperationErrorKind::NeedsKeyspace);
         assert_eq!(member.transact(now, |transaction| command(transaction, "get k")).0, "4");
     });
 }

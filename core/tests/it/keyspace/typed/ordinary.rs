@@ -122,7 +122,6 @@ struct World {
     pages_per_tick: u64,
     /// The number of accepted increments of each counter.
     total: i64,
-    is_level_2: bool,
     /// The faults and the commands on sessions, for the report of a failure.
     history: Vec<String>,
 }
@@ -132,7 +131,7 @@ fn add_members(id: usize, first: usize) -> String {
 }
 
 impl World {
-    fn new(seed: u64, level: u8, scenario: Scenario) -> Self {
+    fn new(seed: u64, scenario: Scenario) -> Self {
         let mut rng = Rng::new(seed);
         let nodes = rng.pick(&[3, 3, 3, 4, 5]);
 
@@ -140,9 +139,9 @@ impl World {
         let budget = StoreBudget { bytes: SLOTS, headroom: 0, entry_bytes: 1, key_copies: 0, value_copies: 0 };
         let budget = rng.chance(500).then_some(budget);
         let mut options = options(Strategy::ALL[seed as usize % 2], if budget.is_some() { 4 * SLOTS } else { SLOTS });
-        let is_packed = level == 2 && rng.chance(600);
-        // The service sets both options.
-        options.feature_level = level;
+        let is_packed = rng.chance(600);
+        // The service sets these options.
+        options.keeps_tombstones = is_packed;
         options.packed_sizes = is_packed;
         options.fast_transfers = is_packed;
         options.limits = options.limits.map(|limits| Limits { store_text_bytes: 1 << 16, ..limits });
@@ -164,7 +163,7 @@ impl World {
         for at in 0..nodes {
             sim.restart(at);
         }
-        sim.wait_for_switch();
+        sim.warm_up();
 
         // Flags fill what the other keys leave of 50 to 90 % of the slots.
         let pages_per_tick = 2 + rng.below(4);
@@ -192,7 +191,6 @@ impl World {
             sessions: Vec::new(),
             pages: Vec::new(),
             total: 0,
-            is_level_2: level == 2,
             history: Vec::new(),
             pages_per_tick,
             sim,
@@ -243,8 +241,8 @@ impl World {
             _ if role == Role::LargeSet => (add_members(id, 0), MEMBERS_PER_TICK),
             0 | 2 => (format!("set s{id} x"), 0),
             4 => (format!("incr s{id} 1"), 0),
-            3 if self.is_level_2 => (format!("hset s{id} f x & hincr s{id} g 1"), 2),
-            5 if self.is_level_2 => (format!("zadd s{id} f 1 & zincr s{id} g 2"), 2),
+            3 => (format!("hset s{id} f x & hincr s{id} g 1"), 2),
+            5 => (format!("zadd s{id} f 1 & zincr s{id} g 2"), 2),
             _ => (format!("hset s{id} f x g y"), 2),
         };
         let mut deadline_ms = NEVER_MS;
@@ -377,7 +375,7 @@ impl World {
         let deleted = self.pages.len().saturating_sub(self.rng.below(60) as usize + 1);
         self.send(at, &format!("del p{deleted}"));
 
-        let counts = if self.is_level_2 { "incr total 1 & hincr fields f 1 & zincr ranks m 1" } else { "incr total 1" };
+        let counts = "incr total 1 & hincr fields f 1 & zincr ranks m 1";
         let is_accepted = self.send(at, counts).is_some();
         if is_accepted {
             self.total += 1;
@@ -563,17 +561,17 @@ impl World {
         }
 
         let total = self.total;
-        let mut expected = BTreeMap::from([("0:total".into(), total.to_string())]);
-        if self.is_level_2 {
-            expected
-                .extend([("0:fields".into(), format!("{{f={total}}}")), ("0:ranks".into(), format!("<m={total}>"))]);
-        }
+        let expected = BTreeMap::from([
+            ("0:total".into(), total.to_string()),
+            ("0:fields".into(), format!("{{f={total}}}")),
+            ("0:ranks".into(), format!("<m={total}>")),
+        ]);
         if kept == expected { Ok(()) } else { Err(format!("{kept:?} remains, and not {expected:?}")) }
     }
 }
 
-fn run(seed: u64, level: u8, scenario: Scenario) -> Result<Coverage, String> {
-    let mut world = World::new(seed, level, scenario);
+fn run(seed: u64, scenario: Scenario) -> Result<Coverage, String> {
+    let mut world = World::new(seed, scenario);
     let Err(problem) = world.run() else { return Ok(world.coverage) };
 
     // The report has the faults, and the commands on the session that failed.
@@ -588,7 +586,7 @@ fn run_seeds(count: u64, scenario: Scenario) {
     let mut failures = Vec::new();
     let mut runs = Vec::new();
     for seed in seeds(count) {
-        match std::panic::catch_unwind(|| run(seed, 2, scenario)) {
+        match std::panic::catch_unwind(|| run(seed, scenario)) {
             Ok(Ok(coverage)) => runs.push(coverage),
             Ok(Err(failure)) => failures.push(failure),
             Err(_) => failures.push(format!("seed {seed}: panicked")),
@@ -635,41 +633,34 @@ fn overflowing_holes_lose_no_key() {
 
 #[test]
 fn the_fields_of_evicted_hashes_do_not_block_a_catch_up() {
-    assert_eq!(run(213, 2, Scenario::OverlappingFaults).err(), None);
+    assert_eq!(run(213, Scenario::OverlappingFaults).err(), None);
 }
 
 #[test]
 fn a_store_with_free_space_takes_back_a_field_with_a_long_key() {
-    assert_eq!(run(4_851, 2, Scenario::SingleFaults).err(), None);
+    assert_eq!(run(4_851, Scenario::SingleFaults).err(), None);
 }
 
 #[test]
 fn a_node_catches_up_after_a_pause_that_follows_a_partition() {
-    assert_eq!(run(3_112, 2, Scenario::OverlappingFaults).err(), None);
+    assert_eq!(run(3_112, Scenario::OverlappingFaults).err(), None);
 }
 
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_member_stays_deleted_if_its_set_is_hidden_and_then_renewed() {
-    assert_eq!(run(9_948, 2, Scenario::OverlappingFaults).err(), None);
+    assert_eq!(run(9_948, Scenario::OverlappingFaults).err(), None);
 }
 
 #[test]
 fn the_remains_of_expired_keys_give_way_to_a_returned_field() {
-    assert_eq!([5_210, 8_430].map(|seed| run(seed, 2, Scenario::SingleFaults).err()), [None, None]);
+    assert_eq!([5_210, 8_430].map(|seed| run(seed, Scenario::SingleFaults).err()), [None, None]);
 }
 
 #[test]
 fn an_overflow_may_undo_the_deletion_of_a_key_that_expires_late() {
     // Not every schedule overflows, and each one until then has to pass.
-    assert!((5_523..5_543).any(|seed| run(seed, 2, Scenario::OverflowingHoles).unwrap().has_overflowed));
-}
-
-#[test]
-fn sessions_vanish_at_level_1() {
-    let vanishes =
-        |seed| run(seed, 1, Scenario::OverlappingFaults).is_err_and(|problem| problem.contains("has vanished"));
-    assert!((0..20).any(vanishes));
+    assert!((5_523..5_543).any(|seed| run(seed, Scenario::OverflowingHoles).unwrap().has_overflowed));
 }
 
 #[test]

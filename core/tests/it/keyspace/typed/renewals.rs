@@ -11,7 +11,7 @@ fn a_node_that_was_down_does_not_expire_what_the_others_kept_renewing() {
         options.config.max_message_bytes = min_message_bytes(&options);
         let links = Links { delay: Delay::Uniform { least_us: 10_000, most_us: 20_000 }, ..LAN };
         let mut sim = Sim::start(Setup { nodes: vec![options; 3], links, form: Form::Compact, ..Setup::default() });
-        sim.wait_for_switch();
+        sim.warm_up();
 
         for user in 0..USERS {
             let login = if user % 2 == 0 { format!("set u{user} x") } else { format!("hset u{user} f x") };
@@ -63,7 +63,7 @@ fn a_full_node_does_not_evict_a_hash_whose_fields_it_cannot_store_yet() {
         nodes: vec![options(Strategy::Relay, 100), options(Strategy::Relay, 4)],
         ..Setup::default()
     });
-    sim.wait_for_switch();
+    sim.warm_up();
     // The small store has one slot left, and the hash needs two.
     sim.send(0, "set a x; set b x; set c x");
     sim.run_for_ms(100);

@@ -145,7 +145,7 @@ fn the_pass_of_a_full_node_does_not_replace_those_with_other_members() {
         nodes: [KEYS, 2 * KEYS, KEYS].map(|keys| options(Strategy::Rumor, keys)).into(),
         ..Setup::default()
     });
-    sim.wait_for_switch();
+    sim.warm_up();
     sim.put(0, 0, None);
     sim.fall_silent(60_000);
 

@@ -97,10 +97,6 @@ impl Clients {
             "persist K",
         ];
         let Some(at) = self.run.pick(State::Running) else { return };
-        // A node that has lost its disk is not ready until it has heard from a peer.
-        if self.run.sim.member(at).feature_level() == 0 {
-            return;
-        }
 
         match self.run.rng.below(10) {
             0 => {
@@ -153,7 +149,7 @@ impl Clients {
 
 fn run(seed: u64, strategy: Strategy) {
     let tight_per_mille = 0;
-    let run = Run::new(seed, strategy, 2, tight_per_mille);
+    let run = Run::new(seed, strategy, tight_per_mille);
     let mut clients = Clients { run, sessions: Vec::new(), hits_us: Vec::new(), total: 0 };
 
     for _ in 0..10 {

@@ -21,7 +21,7 @@ fn after_swap(strategy: Strategy, members: usize, member_bytes: usize) -> Sim {
     options.limits =
         options.limits.map(|limits| Limits { staged_bytes: 8 << 20, store_text_bytes: 16 << 20, ..limits });
     let mut sim = Sim::start(Setup { nodes: vec![options; 3], form: Form::Compact, ..Setup::default() });
-    sim.wait_for_switch();
+    sim.warm_up();
     sim.send(0, "sadd s old");
     sim.run_for_ms(1_000);
 
