@@ -116,7 +116,7 @@ impl<S: Storage> Inquiry<S> {
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
             run: None,
-            listed: DotSet::new(0),
+            listed: DotSet::new(usize::MAX),
             page: S::PerKey::with_limit(PAGE_RANGES),
             dead: S::PerKey::with_limit(PAGE_RANGES),
             target: Target::new(limits),
@@ -232,7 +232,7 @@ impl<S: Product> Context<'_, S> {
         // The listing includes the skipped holes, so later ones need not wait for the peers that have skipped these.
         self.distrust_skips();
         if let Some(holes) = self.replica.store.map.keyspace_holes_mut() {
-            self.state.inquiry.listed = holes.list();
+            holes.list_into(&mut self.state.inquiry.listed);
             self.state.inquiry.load_page(FIRST);
         }
     }
@@ -388,7 +388,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     fn end_inquiry(&mut self, run: Run) {
-        self.state.inquiry.listed.take();
+        self.state.inquiry.listed.clear();
         self.state.inquiry.completed += 1;
 
         // `answered_inquiry` ends a repair. If a hole was not listed, or its entry was refused or evicted again, a peer

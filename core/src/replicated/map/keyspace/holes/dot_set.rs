@@ -1,5 +1,8 @@
 //! A compressed set of dots with a memory limit. At that limit it gains dots that were not inserted, but never loses
 //! one.
+//!
+//! A running node opens and closes a few holes all the time, and must not allocate for that. The set therefore starts
+//! as a list in reserved memory, and moves to compressed blocks only when that is full.
 
 extern crate alloc;
 
@@ -11,6 +14,8 @@ use core::ops::Bound::{Excluded, Unbounded};
 use crate::causality::packed::{Unpacker, varint};
 use crate::causality::{Dot, Range, RowId};
 
+/// Maximum number of ranges in the list.
+const LIST_RANGES: usize = 1_024;
 /// Maximum number of ranges in a block. An edit rewrites one block.
 const BLOCK_RANGES: usize = 64;
 /// The memory of a block without its ranges: its share of the tree, and its allocation.
@@ -23,7 +28,10 @@ type BlockKey = (u32, u64);
 /// length follows; otherwise it has one dot. Sequence numbers are below 2⁶³.
 #[derive(Clone)]
 pub(crate) struct DotSet {
+    /// All ranges in order, while there is no block. Otherwise empty.
+    list: Vec<Range>,
     blocks: BTreeMap<BlockKey, Box<[u8]>>,
+    /// The number of ranges in the blocks, and their memory.
     ranges: usize,
     bytes: usize,
     /// From this size on the number of ranges stops growing, except for the first one of each row.
@@ -61,9 +69,43 @@ fn encode(ranges: &[Range]) -> Box<[u8]> {
     block.as_slice().into()
 }
 
+/// Removes the ranges of `sorted` that touch `new` from index `start` on, and widens `new` to include them.
+fn absorb(sorted: &mut Vec<Range>, start: usize, new: &mut Range) {
+    let end = sorted.partition_point(|old| (old.row.0, old.after) <= (new.row.0, new.last));
+    for old in sorted.drain(start..end) {
+        new.after = new.after.min(old.after);
+        new.last = new.last.max(old.last);
+    }
+}
+
+/// The index of the first range of `sorted` that is not entirely before `new`, or adjacent to it.
+fn first_touching(sorted: &[Range], new: Range) -> usize {
+    sorted.partition_point(|old| (old.row.0, old.last) < (new.row.0, new.after))
+}
+
+/// Removes the dots of `range` from `sorted`, which grows by at most one range.
+fn subtract(sorted: &mut Vec<Range>, range: Range) {
+    let start = sorted.partition_point(|old| (old.row.0, old.last) <= (range.row.0, range.after));
+    let end = sorted.partition_point(|old| (old.row.0, old.after) < (range.row.0, range.last));
+    if start >= end {
+        return;
+    }
+
+    let rest = [Range { last: range.after, ..sorted[start] }, Range { after: range.last, ..sorted[end - 1] }];
+    sorted.drain(start..end);
+    for kept in rest.into_iter().rev().filter(|kept| kept.after < kept.last) {
+        sorted.insert(start, kept);
+    }
+}
+
 impl DotSet {
-    pub(crate) const fn new(max_bytes: usize) -> Self {
-        Self { blocks: BTreeMap::new(), ranges: 0, bytes: 0, max_bytes }
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        let list = Vec::with_capacity(Self::list_limit(max_bytes));
+        Self { list, blocks: BTreeMap::new(), ranges: 0, bytes: 0, max_bytes }
+    }
+
+    fn list_limit(max_bytes: usize) -> usize {
+        LIST_RANGES.min(max_bytes / size_of::<Range>())
     }
 
     #[cfg(feature = "ablation")]
@@ -71,33 +113,50 @@ impl DotSet {
         self.max_bytes = max_bytes;
     }
 
-    /// Returns the set, and leaves an empty one with the same limit.
-    pub(crate) fn take(&mut self) -> Self {
-        core::mem::replace(self, Self::new(self.max_bytes))
+    pub(crate) fn clear(&mut self) {
+        self.list.clear();
+        self.blocks.clear();
+        self.ranges = 0;
+        self.bytes = 0;
+    }
+
+    /// Replaces the dots by those of `other`. O(blocks).
+    pub(super) fn copy_from(&mut self, other: &Self) {
+        self.list.clone_from(&other.list);
+        self.blocks.clone_from(&other.blocks);
+        self.ranges = other.ranges;
+        self.bytes = other.bytes;
     }
 
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.ranges == 0
+        self.ranges() == 0
     }
 
+    #[inline]
     pub(crate) fn ranges(&self) -> usize {
-        self.ranges
+        self.list.len() + self.ranges
     }
 
+    /// The memory beyond what is reserved.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
+    /// The list counts as the blocks that its ranges would fill.
     pub(super) fn blocks(&self) -> usize {
-        self.blocks.len()
+        let rows = self.list.chunk_by(|one, next| one.row == next.row);
+        self.blocks.len() + rows.map(|of_row| of_row.len().div_ceil(BLOCK_RANGES)).sum::<usize>()
     }
 
     /// The ranges that end after `dot`, ordered by row and sequence number.
     pub(crate) fn after(&self, dot: Dot) -> impl Iterator<Item = Range> {
         let blocks = self.blocks.range((Excluded((dot.row.0, dot.seq)), Unbounded));
         let ranges = blocks.flat_map(|((row, _), block)| decode(*row, block));
-        ranges.skip_while(move |range| range.row == dot.row && range.last <= dot.seq)
+        let of_blocks = ranges.skip_while(move |range| range.row == dot.row && range.last <= dot.seq);
+
+        let start = self.list.partition_point(|range| (range.row.0, range.last) <= (dot.row.0, dot.seq));
+        self.list[start..].iter().copied().chain(of_blocks)
     }
 
     /// The ranges that overlap `range`, clipped to it and in order.
@@ -140,26 +199,46 @@ impl DotSet {
         self.blocks.insert((last.row.0, last.last), block);
     }
 
+    /// Prepares an edit that adds at most one range, and returns whether it goes to the list. Moves a full list into
+    /// blocks.
+    fn try_use_list(&mut self) -> bool {
+        if self.blocks.is_empty() && self.list.len() < Self::list_limit(self.max_bytes) {
+            return true;
+        }
+
+        let mut list = core::mem::take(&mut self.list);
+        for of_row in list.chunk_by(|one, next| one.row == next.row) {
+            self.pack(of_row);
+        }
+        list.clear();
+        self.list = list;
+        false
+    }
+
     /// Adds dots. Returns false if the set is full, and has therefore also added the smallest gap near them.
     pub(super) fn insert(&mut self, mut new: Range) -> bool {
         if new.after >= new.last {
             return true;
         }
+        let uses_list = self.try_use_list();
+        if uses_list {
+            let start = first_touching(&self.list, new);
+            absorb(&mut self.list, start, &mut new);
+            self.list.insert(start, new);
+            return true;
+        }
+
         let row = new.row;
         let is_full = self.bytes >= self.max_bytes;
 
         let last_block = || self.blocks.range((row.0, 0)..(row.0, new.after)).next_back().map(|(key, _)| *key);
         let mut ranges = self.unpack(self.block_from(row, new.after).or_else(last_block));
-        let start = ranges.partition_point(|old| old.last < new.after);
+        let start = first_touching(&ranges, new);
         let count_before = ranges.len();
 
         // Each iteration absorbs the ranges of one block that touch the new one.
         loop {
-            let end = ranges.partition_point(|old| old.after <= new.last);
-            for old in ranges.drain(start..end) {
-                new.after = new.after.min(old.after);
-                new.last = new.last.max(old.last);
-            }
+            absorb(&mut ranges, start, &mut new);
 
             let ends_in_block = ranges.len() > start;
             if ends_in_block || self.within(Range { last: new.last + 1, ..new }).next().is_none() {
@@ -185,6 +264,15 @@ impl DotSet {
 
     /// Removes dots. Returns false and keeps them if the set is full and would have to split a range.
     pub(super) fn remove(&mut self, range: Range) -> bool {
+        if range.after >= range.last {
+            return true;
+        }
+        let uses_list = self.try_use_list();
+        if uses_list {
+            subtract(&mut self.list, range);
+            return true;
+        }
+
         // Each iteration removes the dots from one block.
         loop {
             let first = self.after(Dot { row: range.row, seq: range.after }).next();
@@ -196,10 +284,7 @@ impl DotSet {
             }
 
             let mut ranges = self.unpack(self.block_from(range.row, first.last));
-            let start = ranges.partition_point(|old| old.last <= range.after);
-            let end = ranges.partition_point(|old| old.after < range.last);
-            let rest = [Range { last: range.after, ..first }, Range { after: range.last, ..ranges[end - 1] }];
-            ranges.splice(start..end, rest.into_iter().filter(|kept| kept.after < kept.last));
+            subtract(&mut ranges, range);
             self.pack(&ranges);
         }
     }
@@ -218,7 +303,7 @@ mod tests {
 
         #[test]
         fn the_set_never_loses_a_dot_and_reports_when_it_gains_one(
-            max_bytes in prop_oneof![Just(0), 150..500_usize, Just(usize::MAX)],
+            max_bytes in prop_oneof![Just(0), 150..500_usize, Just(4_000), Just(usize::MAX)],
             steps in prop::collection::vec(
                 (0..4_u8, 0..2_u32, 0..1_500_u64, prop_oneof![200 => 0..4_u64, 1 => 0..900_u64]),
                 0..900,

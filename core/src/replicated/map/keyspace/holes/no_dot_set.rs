@@ -10,9 +10,9 @@ impl DotSet {
         Self
     }
 
-    pub(crate) fn take(&mut self) -> Self {
-        Self
-    }
+    pub(crate) fn clear(&mut self) {}
+
+    pub(super) fn copy_from(&mut self, _: &Self) {}
 
     pub(crate) fn is_empty(&self) -> bool {
         true

@@ -1,5 +1,7 @@
 //! After its warm-up, the runner process does not allocate, with any of these options.
 
+mod counter;
+
 use std::process::Command;
 
 fn runs(options: &[&str]) {
