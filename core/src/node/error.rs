@@ -19,8 +19,9 @@ pub enum Rejected {
     Misdelivered,
     /// Gossip arrived from a node outside the cluster. The sender is misconfigured or hostile.
     Stranger,
-    /// Gossip arrived from a node with the other protocol: see [`Options::feature_level`](crate::Options::feature_level).
-    /// The two nodes exchange no data until both have the same one, so the driver must report this.
+    /// Gossip arrived from a node with the other protocol: see
+    /// [`Options::feature_level`](crate::Options::feature_level). The two nodes exchange no data until both have the
+    /// same one, so the driver must report this.
     OtherProtocol,
     /// A request or reply arrived where only gossip is accepted. The sender is faulty or hostile.
     NotGossip,

@@ -75,9 +75,9 @@ impl<S: Application> Member<S> {
     /// Writes a key that expires after `ttl_s` seconds unless it is written again. Readers that are unaware of TTLs see
     /// an ordinary key.
     ///
-    /// With the keyspace the TTL is a deadline on all nodes, and survives restarts. With the plain map each node counts from
-    /// the moment it received the write or restarted; the key lasts up to half a second longer, or 2 to 6 seconds if
-    /// its writer is down.
+    /// With the keyspace the TTL is a deadline on all nodes, and survives restarts. With the plain map each node counts
+    /// from the moment it received the write or restarted; the key lasts up to half a second longer, or 2 to 6 seconds
+    /// if its writer is down.
     ///
     /// # Errors
     /// As [`Member::update`].

@@ -1,6 +1,6 @@
 //! The encoding of named counters, named sets and expiring keys in the store.
 //!
-//! All three are ordinary entries of the store, so even versions that do not understand them store and replicate them.
+//! All three are ordinary entries of the store, so even boards that do not link their code store and replicate them.
 //! Reserved keys and expiring values start with U+FDD0, a Unicode noncharacter, written here as `¦`.
 //!
 //! | | key | value |
@@ -80,8 +80,8 @@ pub enum ReservedKey<'a> {
     },
     /// A reserved key that this version does not know.
     Unknown,
-    /// What a reset has subtracted from the [`ReservedKey::Counter`] with the same name and writer. Exists at feature
-    /// the keyspace only.
+    /// What a reset has subtracted from the [`ReservedKey::Counter`] with the same name and writer. Only the
+    /// keyspace has it.
     CounterOffset {
         /// The name of the counter.
         name: &'a str,

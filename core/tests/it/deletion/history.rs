@@ -54,7 +54,8 @@ struct Change {
     origin: Origin,
     /// Whether the author has lost its data since.
     is_orphaned: bool,
-    /// For each seat, whether its running process had marked this change before its latest input. The plain map omits this.
+    /// For each seat, whether its running process had marked this change before its latest input. The plain map omits
+    /// this.
     is_marked_by: [bool; SEATS_MAX],
     /// The seats in which a process has exited after it had marked this change.
     lost_by: BTreeSet<usize>,

@@ -150,7 +150,8 @@ fn a_live_peer_is_excused_only_if_it_has_deleted_the_value_since() {
     assert_eq!(current.excuse(Span::Brief), None);
 }
 
-/// In the keyspace, the writer crashes with a write that no other node has received, and the third node deletes the key.
+/// In the keyspace, the writer crashes with a write that no other node has received, and the third node deletes the
+/// key.
 fn deleted_after_crash(data: Data) -> Story {
     let mut story = Story {
         item: Item::new(data),
