@@ -67,9 +67,6 @@ pub enum Error {
     /// One of the node's tasks ended unexpectedly, which is a bug. The node has stopped, and the write may have been
     /// applied.
     Internal(String),
-    /// The write needs [feature level](crate::Builder::feature_level) 1 or 2. At level 0, the message names the members
-    /// that hold the cluster there.
-    FeatureLevel(String),
     /// A [`Key`](crate::Key) has another type than the method needs, or its value is not an integer.
     WrongType(String),
     /// [`Node::leave`](crate::Node::leave) has stopped the node, but it remains a member, because the Redis primary has
@@ -124,7 +121,6 @@ impl Display for Error {
             Self::Options(why)
             | Self::NotJoined(why)
             | Self::Internal(why)
-            | Self::FeatureLevel(why)
             | Self::LeaveRefused(why)
             | Self::WrongType(why) => to.write_str(why),
             // A report of the chain would repeat the source.

@@ -1,5 +1,6 @@
 //! The internals that `rumormill-net` is built from. They can change in any release.
 
+pub use crate::config::core_options::parse_feature_level;
 pub use crate::config::{Config, PROFILES, warn_of_other_names};
 pub use crate::handle::{Handle, Pending, Required};
 pub use crate::keyspace::{Sizes, Stored};

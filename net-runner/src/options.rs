@@ -22,6 +22,7 @@ use rumormill_cluster::runner::home::expand_home;
 use rumormill_cluster::runner::http::in_force::InForce;
 use rumormill_cluster::runner::identity::{Identity, check_name, host_name, read_key, read_secret};
 use rumormill_cluster::runner::memory::{MemoryOptions, parse_budget};
+use rumormill_cluster::runner::parse_feature_level;
 use rumormill_cluster::runner::protocol;
 
 /// The variable with the secret itself. It has no flag, because other users can read a process's arguments.
@@ -51,7 +52,6 @@ const SECTIONS: [(&str, &[&str]); 8] = [
             "advertise",
             "expect-members",
             "forget-after",
-            "feature-level",
             "drain-seconds",
             "hand-over-seconds",
         ],
@@ -71,14 +71,14 @@ const SECTIONS: [(&str, &[&str]); 8] = [
         ],
     ),
     ("Gossip", &["profile", "strategy", "gossip-interval-ms", "fanout", "max-clock-ahead-ms"]),
-    (RARE[0], &["form", "seed", "incarnation"]),
-    (RARE[1], &["socket", "workload", "max-values", "max-set-text-bytes", "max-payload-bytes"]),
+    (RARE[0], &["form", "seed", "incarnation", "feature-level"]),
+    (RARE[1], &["socket", "workload", "max-values", "max-set-text-bytes", "max-payload-bytes", "max-rows"]),
 ];
 /// These sections come last, and `-h` omits them.
 const RARE: [&str; 2] = ["Debugging", "Maelstrom interface (the unnamed set and counter, /store and /lines)"];
 
 /// Help for the options of the `rumormill` program that have another meaning or default in the service, by id.
-const SERVICE_HELP: [(&str, &str); 10] = [
+const SERVICE_HELP: [(&str, &str); 11] = [
     ("strategy", "Gossip strategy [default: set by --profile]"),
     (
         "gossip_interval_ms",
@@ -87,10 +87,10 @@ const SERVICE_HELP: [(&str, &str); 10] = [
     ),
     (
         "feature_level",
-        "Highest feature level that this node allows, 0 to 2. The cluster switches to a level once all members allow \
-         it, and cannot switch back. Lower it only to keep a downgrade possible: see \
-         docs/operating/upgrading.md#feature-levels [default: 2]",
+        "The protocol between the nodes. The only value is 2, the keyspace. A cluster that is held below level 2 must \
+         switch to it on version 0.1.12 first [default: 2]",
     ),
+    ("max_rows", "Has no effect, because the service's version vector grows on demand"),
     (
         "max_keys",
         "Maximum number of keys, 1 to 16777216. With this option, each field of a hash and each member of a set counts \
@@ -475,6 +475,7 @@ fn command() -> Command {
     let command = command.mut_arg("profile", |profile| profile.default_value("adaptive"));
     let command = command.mut_arg("gossip_interval_ms", |arg| arg.value_parser(millis(1..=60_000).map(|ms| ms as u32)));
     let command = command.mut_arg("max_clock_ahead_ms", |arg| arg.value_parser(millis(0..=31_536_000_000)));
+    let command = command.mut_arg("feature_level", |arg| arg.value_parser(parse_feature_level));
     let command = command.mut_arg("capacity_profile", |arg| arg.value_name("PROFILE"));
 
     let reword = |command: Command, (id, help)| command.mut_arg(id, |arg| arg.help(help).long_help(None));

@@ -231,13 +231,8 @@ impl Builder {
         /// Makes [`Node::joined`] wait until this many members have been connected since the start, including this
         /// node. The default is 1.
         expect_members(members: usize) = "EXPECT_MEMBERS";
-        /// The highest feature level (version of the replication rules) that the cluster may switch to. The default
-        /// is 2. The cluster switches when all members allow it, and cannot switch back: versions without that level
-        /// can then neither join nor open the data directory. Level 1 needs version 0.1.2, and level 2 needs 0.1.3. Set
-        /// the current level on any one member to postpone the switch.
-        ///
-        /// At level 0, deleted keys take up space until every member has seen the deletion, and restarts reset TTLs.
-        /// At level 1, a node that is behind and has a full store can delete keys that others have renewed.
+        /// The protocol between the nodes. The only value is 2, the keyspace, which is the default. With 0 or 1 the node
+        /// does not start: a cluster that is held below level 2 must switch to it on version 0.1.12 first.
         feature_level(level: u8) = "FEATURE_LEVEL";
         /// The number of peers per round of the `rumor` strategy.
         fanout(peers: usize) = "FANOUT";
@@ -250,14 +245,8 @@ impl Builder {
         max_text_bytes(bytes: usize) = "MAX_TEXT_BYTES";
         /// The maximum total size of all keys and values. By default, only [`max_memory`](Self::max_memory) limits it.
         max_store_text_bytes(bytes: usize) = "MAX_STORE_TEXT_BYTES";
-        /// The maximum number of members. The default is 256; `forget_after` raises the limit to at least 65,536. At
-        /// [feature level](Self::feature_level) 0, former members count too.
+        /// The maximum number of members. The default is 256; `forget_after` raises the limit to at least 65,536.
         max_nodes(nodes: usize) = "MAX_NODES";
-        /// The maximum number of rows in the version vector, which records the writes that this node has received. Each
-        /// writer uses one row, and a diskless node is a new writer after each restart. The default is 2,048;
-        /// `forget_after` raises the limit to at least 131,072. The limit applies only with
-        /// [`feature_level(0)`](Self::feature_level).
-        max_rows(rows: usize) = "MAX_ROWS";
         /// The maximum number of peers for which this node tracks which writes they have received. The default is 256;
         /// `forget_after` lowers the limit to at most 64.
         max_known_peers(peers: usize) = "MAX_KNOWN_PEERS";

@@ -61,8 +61,6 @@ impl Counter {
     /// join the window without extending it, and leave the total with it. Windows that members open concurrently are
     /// added up, so during a partition each side sees only its own additions.
     ///
-    /// This needs [feature level](crate::Builder::feature_level) 1, and fails with [`Error::FeatureLevel`] below it.
-    ///
     /// ```
     /// # use std::time::Duration;
     /// # async fn example(node: rumormill_cluster::Node) -> Result<(), rumormill_cluster::Error> {
@@ -86,9 +84,6 @@ impl Counter {
     }
 
     /// Removes all additions that this node has seen. Concurrent additions on other members remain.
-    ///
-    /// While the cluster is at [feature level](crate::Builder::feature_level) 0, if another member adds concurrently
-    /// with the reset, all of that member's earlier additions can reappear in the total.
     #[must_use = "await it, or `detach` it"]
     pub fn reset(&self) -> PendingWrite {
         PendingWrite::submit(self.node.handle(), Op::CounterDelete { name: Arc::clone(&self.name) })

@@ -32,9 +32,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Concurrent increments all count, and concurrent changes of different fields or members all apply. Deleting or
 /// setting the key discards concurrent changes; a [`Counter`](crate::Counter) and a [`Set`](crate::Set) keep them.
 ///
-/// Most writes need [feature level](crate::Builder::feature_level) 1, and [`increment_field`](Self::increment_field)
-/// and sorted sets level 2. A cluster without older members reaches both by itself.
-///
 /// ```
 /// # use std::time::Duration;
 /// # async fn example(node: rumormill_cluster::Node) -> Result<(), rumormill_cluster::Error> {

@@ -132,9 +132,6 @@ impl<V> Map<V> {
     ///
     /// The deadline survives restarts and is copied to new members. Each member expires its own copy with its own
     /// timer, so the key expires even if the writer has crashed or another member's clock is wrong.
-    ///
-    /// While the cluster is at [feature level](crate::Builder::feature_level) 0, the TTL is rounded up to whole seconds
-    /// and starts again whenever a member restarts or joins.
     #[must_use = "await it, or `detach` it"]
     pub fn insert_with_ttl<Q: Serialize + ?Sized>(&self, key: &str, value: &Q, ttl: Duration) -> PendingWrite
     where
@@ -146,8 +143,7 @@ impl<V> Map<V> {
     /// Replaces the TTL of an existing key without writing its value, and returns whether the key exists on this node.
     ///
     /// Unlike a second [`insert_with_ttl`](Self::insert_with_ttl), this never undoes a concurrent
-    /// [`remove`](Self::remove) on another member. It needs [feature level](crate::Builder::feature_level) 1, and fails
-    /// with [`Error::FeatureLevel`] below it.
+    /// [`remove`](Self::remove) on another member.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -176,8 +172,6 @@ impl<V> Map<V> {
     }
 
     /// The time until a key expires. `None` if it has no TTL or does not exist.
-    ///
-    /// At [feature level](crate::Builder::feature_level) 0 this is an estimate from the time of the write.
     #[must_use]
     pub fn ttl(&self, key: &str) -> Option<Duration> {
         self.node.handle().index().ttl(&self.full_key(key))
@@ -185,9 +179,6 @@ impl<V> Map<V> {
 
     /// Writes bytes as they are, without JSON, so that HTTP and Redis clients read exactly these bytes. The key expires
     /// after `ttl` if there is one.
-    ///
-    /// Bytes that are not text need [feature level](crate::Builder::feature_level) 1, and fail with
-    /// [`Error::FeatureLevel`] below it.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -8,11 +8,12 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use rumormill_core::storage::{Heap, Limits, Storage as _};
-use rumormill_core::{FEATURE_LEVEL_MAX, Options, Strategy};
+use rumormill_core::{Options, Strategy};
 use rumormill_store::node::Disk;
 
 use crate::clock::Clock;
 use crate::config::address::{PORT, seed};
+use crate::config::core_options::parse_feature_level;
 use crate::config::duration::{parse_duration, parse_millis};
 use crate::config::home::expand_home;
 use crate::config::{Config, PROFILES, warn_of_other_names};
@@ -187,7 +188,6 @@ impl Settings {
             ("MAX_TEXT_BYTES", &mut limits.text_bytes),
             ("MAX_ID_BYTES", &mut limits.id_bytes),
             ("MAX_NODES", &mut limits.nodes),
-            ("MAX_ROWS", &mut limits.rows),
             ("MAX_KNOWN_PEERS", &mut limits.known_peers),
             ("MAX_RUMORS", &mut limits.rumors),
             ("MAX_PAYLOAD_BYTES", &mut limits.payload_bytes),
@@ -218,6 +218,8 @@ impl Settings {
     }
 
     fn core(&self) -> Result<Options, Error> {
+        self.parsed("FEATURE_LEVEL", parse_feature_level)?;
+
         let strategy = self.choice("STRATEGY", &Strategy::ALL.map(|strategy| (strategy.name(), strategy)))?;
         let profile_interval_ms = self.choice("PROFILE", &PROFILES)?.flatten();
         // The core rejects an interval that is too long.
@@ -241,7 +243,6 @@ impl Settings {
         });
         options.limits = Some(self.limits()?);
         options.adaptive_interval = profile_interval_ms.is_none();
-        options.feature_level = self.number("FEATURE_LEVEL")?.unwrap_or(FEATURE_LEVEL_MAX);
         Ok(options)
     }
 }

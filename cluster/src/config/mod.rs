@@ -1,7 +1,7 @@
 //! The configuration of a node. The library's `Builder` and the service both fill it.
 
 pub(crate) mod address;
-pub(crate) mod compat;
+pub(crate) mod core_options;
 pub(crate) mod duration;
 pub(crate) mod home;
 
@@ -34,7 +34,7 @@ pub const PROFILES: [(&str, Option<u32>); 5] = [
 #[derive(Debug)]
 pub struct Config {
     pub name: Arc<str>,
-    /// The core's options. The supervisor sets those for events and durability.
+    /// The core's options. Those for events, durability and the protocol are overridden.
     pub core: Options,
     /// Without a budget, only the capacities in `core` limit the node.
     pub memory: Option<Memory>,

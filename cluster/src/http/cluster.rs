@@ -51,7 +51,6 @@ pub(super) async fn members(State(app): State<App>) -> Reply {
             // A node uses the first of its secrets.
             member["secret"] = is_me.then_some(1).into();
         }
-        member["allowed_level"] = app.handle.status().level_allowed_by(name).into();
     }
 
     let primary = app.handle.status().primary();
@@ -60,7 +59,6 @@ pub(super) async fn members(State(app): State<App>) -> Reply {
         let voters = app.handle.status().process().election.voters(app.handle.status().role.mode);
         reply["redis_voters"] = voters.iter().flat_map(|voters| voters.names()).map(|name| &**name).collect();
     }
-    reply["feature_level"] = app.handle.status().replica().feature_level.into();
     Ok(json(&reply))
 }
 

@@ -89,7 +89,6 @@ impl From<OpError> for Problem {
     fn from(error: OpError) -> Self {
         let Some(code) = error.code() else { return Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()) };
         let reason = match error {
-            OpError::FeatureLevel(_) => Some("feature-level"),
             OpError::Type(TypeError::WrongType, _) => Some("wrong-type"),
             OpError::Type(TypeError::Overflow, _) => Some("overflow"),
             OpError::Type(..) => Some("not-a-number"),

@@ -160,7 +160,7 @@ impl<'a> KeyInfo<'a> {
         let empty = || if found.is_binary() { Bytes::Base64("") } else { Bytes::Text("") };
         let string = if reads_value { found.string() } else { (found.kind() == Kind::String).then(empty) };
         let content = string.map_or(Content::Collection(found), Content::String);
-        Some(Self { content, stamp_us, remaining_ms }.with_elapsed_time(member, now))
+        Some(Self { content, stamp_us, remaining_ms })
     }
 
     pub(crate) fn of_int(member: &'a Member<Heap>, now: Now, key: i64) -> Option<Self> {
@@ -170,19 +170,8 @@ impl<'a> KeyInfo<'a> {
             Value::Int(int) => Bytes::Integer(int),
             Value::Text(text) => Bytes::Text(text),
         });
-        let remaining_ms = member.remaining_ms(now.at, key).or_else(|| written_ttl_ms(member, key));
-        Some(Self { content, stamp_us, remaining_ms }.with_elapsed_time(member, now))
-    }
-
-    /// Feature level 0 has no deadlines, so the remaining time is estimated from the timestamp.
-    fn with_elapsed_time(mut self, member: &Member<Heap>, now: Now) -> Self {
-        if let Some(remaining_ms) = &mut self.remaining_ms
-            && member.feature_level() == 0
-        {
-            let elapsed_ms = now.wall_us.unwrap_or(0).saturating_sub(self.stamp_us) / 1_000;
-            *remaining_ms = remaining_ms.saturating_sub(elapsed_ms);
-        }
-        self
+        let remaining_ms = member.remaining_ms(now.at, key);
+        Some(Self { content, stamp_us, remaining_ms })
     }
 }
 

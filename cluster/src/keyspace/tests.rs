@@ -98,7 +98,7 @@ fn set_len(member: &Member<Heap>, set: &str) -> usize {
     NAMES.iter().chain(&["e"]).filter(|element| member.set_contains(set, element)).count()
 }
 
-/// A lone node at feature level 1, and the keyspace that follows its events.
+/// A lone core, and the keyspace that follows its events.
 struct Fixture {
     node: Node<Heap>,
     keyspace: Keyspace,
@@ -112,13 +112,11 @@ impl Fixture {
         let mut options = Options::new(Config { events: true, ..Config::default() });
         options.limits = Some(Limits { events, keys: 16_384, values: 16, ..Heap::LIMITS });
         options.raw_events = true;
-        options.feature_level = 1;
+        options.feature_level = crate::config::core_options::KEYSPACE_LEVEL;
 
         let clock = Clock::simulated(1 << 50);
         let mut node = Node::<Heap>::with_options(options).unwrap();
         node.join("n1", ["n1"], clock.now()).unwrap().report_all_deletions();
-        let has_switched = node.member_mut().unwrap().require_level_1(clock.now());
-        assert!(has_switched);
 
         let index = Arc::new(Index::new(host == Host::Library, clock));
         let keyspace = Keyspace::new(Arc::clone(&index), broadcast::Sender::new(1), node.member().unwrap(), clock);

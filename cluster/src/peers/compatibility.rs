@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::PeerManager;
+use crate::config::core_options::KEYSPACE_LEVEL;
 use crate::counts::Count;
 use crate::protocol::Hello;
 use crate::transport::{CloseReason, Disconnect, Transport};
@@ -48,6 +49,17 @@ pub(super) fn check(hello: &Hello) -> Result<(), Incompatibility> {
             version.escape_debug()
         );
         return Err(Incompatibility { reason: CloseReason::OldVersion, why });
+    }
+
+    // A peer that allows the keyspace switches to it when this node greets it.
+    let allowed_level = hello.metadata.as_ref().map_or(0, |metadata| metadata.allowed_level);
+    if allowed_level < KEYSPACE_LEVEL {
+        let why = format!(
+            "it allows only feature level {allowed_level}, and this node always uses the keyspace, which is level 2. \
+             Clusters that are held below level 2 must switch on 0.1.12 first: restart that node without its \
+             feature-level option, and with a larger max-message-bytes if its log asks for that"
+        );
+        return Err(Incompatibility { reason: CloseReason::NoKeyspace, why });
     }
     Ok(())
 }
@@ -119,7 +131,7 @@ impl<T: Transport> PeerManager<T> {
 
         let is_news = self.refused.record(name, &why, blocks_service);
         if is_news {
-            tracing::error!("cannot replicate with {name}: {}", self.wiring.status.reword(&why));
+            tracing::error!("cannot replicate with {name}: {why}");
         }
         if is_outgoing {
             self.on_dial_failed(name, &Disconnect::Failed(why));

@@ -61,7 +61,7 @@ pub struct NodeMetadata {
     /// The smallest such limit among the node's peers.
     #[serde(default, rename = "others_take")]
     pub peers_text_bytes: usize,
-    /// The highest feature level that the node allows.
+    /// Always 2, for the keyspace. A node of version 0.1.12 can be held at a lower level, and is then refused.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allowed_level: u8,
     /// Increases with each change, because control messages can be reordered.

@@ -24,7 +24,6 @@ use crate::handle::Handle;
 use crate::keyspace::scan::ScanIndex;
 use crate::memory::eviction::Policy;
 use crate::memory::pool::Pool;
-use crate::status::LEVEL_1_VALUE_BYTES_MAX;
 
 /// The number of databases that `SELECT` accepts.
 pub const DATABASES: u8 = 16;
@@ -270,16 +269,9 @@ impl Context<'_, '_> {
 
     /// Checks that the node may store a value of this size.
     #[inline]
-    pub(super) fn allow_value(&mut self, bytes: usize) -> Result {
-        if bytes <= LEVEL_1_VALUE_BYTES_MAX {
-            return Ok(());
-        }
-
+    pub(super) fn allow_value(&self, bytes: usize) -> Result {
         let limit = self.shared.handle.status().value_bytes_max();
-        if bytes > limit {
-            return Err(Error::value_too_large(limit));
-        }
-        self.tx.require_level_2().map_err(|_| Error::VALUE_NEEDS_LEVEL_2)
+        if bytes <= limit { Ok(()) } else { Err(Error::value_too_large(limit)) }
     }
 
     /// Checks that an intermediate result of this size fits.

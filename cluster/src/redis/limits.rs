@@ -66,8 +66,6 @@ impl Error {
     pub(super) const REQUEST_TOO_LARGE: Self = exceeded(
         "ERR the command is too large, and nothing was changed: an argument may have 32 MiB, and a command 1 GiB; split it",
     );
-    pub(super) const VALUE_NEEDS_LEVEL_2: Self =
-        exceeded("ERR a value of more than 1 MiB needs feature level 2, which starts when all members allow it");
     pub(super) const COLLECTION_KEY_TOO_LONG: Self =
         exceeded("ERR the key of a hash, set or sorted set may have 16 KiB; use a hash of the name");
     pub(super) const CHANNEL_TOO_LONG: Self = exceeded("ERR a channel may have 65535 bytes; use a hash of the name");

@@ -163,8 +163,6 @@ pub enum OpError {
     DiskBacklog(OperationError),
     /// The store or the unnamed set is full. The string continues the error's message with what to do.
     Full(OperationError, String),
-    /// The write needs a higher feature level. The string explains why the cluster is not there yet.
-    FeatureLevel(String),
     /// A binary value, a part of an edit, or their key exceeds the limit for clients.
     TooLong { max_bytes: usize },
     /// An edit does not apply to the key's value. The receipt tells when that value is durable.
@@ -179,9 +177,7 @@ impl OpError {
     /// The error code of the line protocol, which has none for a missing reply.
     pub fn code(&self) -> Option<u64> {
         match self {
-            Self::Stopping | Self::Replaced | Self::Joining(_) | Self::QueueFull | Self::FeatureLevel(_) => {
-                Some(TEMPORARILY_UNAVAILABLE)
-            }
+            Self::Stopping | Self::Replaced | Self::Joining(_) | Self::QueueFull => Some(TEMPORARILY_UNAVAILABLE),
             Self::TooLong { .. } => Some(MALFORMED_REQUEST),
             Self::Type(..) => Some(PRECONDITION_FAILED),
             Self::DiskBacklog(error) | Self::Full(error, _) | Self::Rejected(error) => Some(error.code()),
@@ -196,7 +192,6 @@ impl Display for OpError {
             Self::Stopping => "this node is shutting down; use another node",
             Self::Replaced => "a newer process with this node's name has replaced it; use that process",
             Self::Joining(progress) => progress,
-            Self::FeatureLevel(why) => why,
             Self::TooLong { max_bytes } => return write!(to, "a key or value may have at most {max_bytes} bytes"),
             Self::Type(error, _) => return error.fmt(to),
             Self::QueueFull => "too many writes are queued; retry later",

@@ -70,14 +70,6 @@ impl Edit {
         if let Self::SetField { value, .. } = self { value.len() } else { 0 }
     }
 
-    /// The feature level that the edit needs.
-    pub(super) fn feature_level(&self) -> u8 {
-        match self {
-            Self::Increment { .. } | Self::SetField { .. } | Self::AddMember { .. } | Self::Remove { .. } => 1,
-            Self::IncrementField { .. } | Self::SetScore { .. } | Self::IncrementScore { .. } => 2,
-        }
-    }
-
     pub(super) fn apply(&self, keys: &mut Transaction<'_, Heap>, key: &Key<'_>) -> Result<Outcome, TypeError> {
         Ok(Outcome(match self {
             Self::Increment { delta } => keys.increment(key, *delta)?.into(),

@@ -1,19 +1,17 @@
 //! Translates writes into calls of the core.
 //!
-//! Text and integers in database 0 are written as plain keys, which works at every feature level. Everything else is a
-//! transaction on typed keys.
+//! Text and integers in database 0 are written as plain keys. Everything else is a transaction on typed keys.
 
 use rumormill_core::id::json_len;
 use rumormill_core::storage::Heap;
-use rumormill_core::typed::{Key, Kind, Transaction};
+use rumormill_core::typed::{Key, Transaction};
 use rumormill_core::{Call, Member, Now, Operation, Value};
 
 use super::command::{DraftStep, Entries, Op, OpError, Restored, WriteResult};
 use super::edit::{Edit, NAME_BYTES_MAX, Outcome};
-use super::upgrade::{require_level_1, require_level_2};
 use crate::keyspace::{RESERVED, plain_name};
 use crate::memory::name_bytes_max;
-use crate::status::{LEVEL_1_VALUE_BYTES_MAX, Status};
+use crate::status::Status;
 
 /// An upper bound on what a TTL adds to a stored value.
 const TTL_BYTES_MAX: usize = 20;
@@ -58,9 +56,7 @@ impl Executor<'_> {
             }
             Op::Restore { key, value, ttl_ms } => return self.restore(key, value, *ttl_ms),
             Op::CheckRestore { key, value } => {
-                // An empty node that is alone would switch after the first write, and then have more space.
-                let _ = require_level_2(self.member, self.status, self.now);
-                self.prepare_restore(key, value)?;
+                self.check_restore(key, value)?;
                 return self.transact(|_| ());
             }
             Op::MakeSpace { .. } => return self.transact(|_| ()),
@@ -70,7 +66,6 @@ impl Executor<'_> {
             }
             Op::CounterAdd { name, delta } => Operation::CounterAdd { name, delta: *delta },
             Op::CounterAddWithTtl { name, delta, ttl_ms } => {
-                require_level_1(self.member, self.status, self.now)?;
                 Operation::CounterAddWithTtl { name, delta: *delta, ttl_ms: *ttl_ms }
             }
             Op::CounterDelete { name } => Operation::CounterDelete { name },
@@ -105,7 +100,6 @@ impl Executor<'_> {
     }
 
     fn transact(&mut self, body: impl FnOnce(&mut Transaction<'_, Heap>)) -> WriteResult {
-        require_level_1(self.member, self.status, self.now)?;
         let ((), receipt) = self.member.transact(self.now, body);
         receipt.map_err(OpError::Rejected)
     }
@@ -114,7 +108,6 @@ impl Executor<'_> {
     fn set(&mut self, key: &Key<'_>, value: &[u8], ttl_ms: Option<u64>, limit: Limit) -> WriteResult {
         let max_bytes = self.member.limits().text_bytes;
         let texts = plain_name(key).zip(str::from_utf8(value).ok());
-        let put = |(name, text)| Operation::Put { key: Value::Text(name), value: Value::Text(text), ttl_ms };
 
         if let Some((name, text)) = texts {
             let ttl_bytes = if ttl_ms.is_some() { TTL_BYTES_MAX } else { 0 };
@@ -124,15 +117,10 @@ impl Executor<'_> {
             // For a client's text that may be too long, the core decides.
             let is_clients_text = || limit == Limit::Clients && !is_binary();
             if !text.starts_with(RESERVED) && ((fits(name) && fits(text)) || is_clients_text()) {
-                return self.execute_plain(put((name, text)));
+                return self.execute_plain(Operation::Put { key: Value::Text(name), value: Value::Text(text), ttl_ms });
             }
         }
 
-        // Before the length, because at level 0 the limit may be an older member's, and the level is the obstacle.
-        if let Err(error) = require_level_1(self.member, self.status, self.now) {
-            let Some(texts) = texts else { return Err(error) };
-            return self.execute_plain(put(texts));
-        }
         if limit == Limit::Clients && value.len().max(key.name().to_bytes().len()) > max_bytes {
             return Err(OpError::TooLong { max_bytes });
         }
@@ -142,7 +130,6 @@ impl Executor<'_> {
     }
 
     fn edit(&mut self, key: &Key<'_>, edit: &Edit, ttl_ms: Option<u64>) -> WriteResult {
-        require_level_1(self.member, self.status, self.now)?;
         let text_bytes = self.member.limits().text_bytes;
         let removes = matches!(edit, Edit::Remove { .. });
         if !removes && edit.name_len().max(key.name().to_bytes().len()) > NAME_BYTES_MAX {
@@ -150,9 +137,6 @@ impl Executor<'_> {
         }
         if edit.value_len() > text_bytes {
             return Err(OpError::TooLong { max_bytes: text_bytes });
-        }
-        if edit.feature_level() > 1 {
-            require_level_2(self.member, self.status, self.now)?;
         }
 
         let (outcome, receipt) = self.member.transact(self.now, |keys| {
@@ -187,7 +171,6 @@ impl Executor<'_> {
 
     /// Adds to a counter and opens its window in one step, and thus in one batch of the log.
     fn restore_counter(&mut self, name: &str, lasting: i64, expiring: i64, ttl_ms: u64) -> WriteResult {
-        require_level_1(self.member, self.status, self.now)?;
         let existed = self.member.counter(name).is_some();
         let added = self.execute_plain(Operation::CounterAdd { name, delta: lasting })?;
         let is_new = !existed && added.counter == i128::from(lasting);
@@ -203,8 +186,8 @@ impl Executor<'_> {
         result
     }
 
-    /// Checks the size limits, and requests feature level 2 if the value needs it.
-    fn prepare_restore(&mut self, key: &Key<'_>, value: &Restored) -> Result<(), OpError> {
+    /// Checks the size limits.
+    fn check_restore(&self, key: &Key<'_>, value: &Restored) -> Result<(), OpError> {
         // The longest name and the longest value.
         let (name_bytes, value_bytes) = match value {
             Restored::String(value) => (0, value.len()),
@@ -220,18 +203,11 @@ impl Executor<'_> {
         if value_bytes > self.status.value_bytes_max() {
             return Err(OpError::TooLong { max_bytes: self.status.value_bytes_max() });
         }
-
-        if matches!(value, Restored::Collection { entries, .. } if entries.kind() == Kind::SortedSet) {
-            require_level_2(self.member, self.status, self.now)?;
-        } else if value_bytes > LEVEL_1_VALUE_BYTES_MAX {
-            // At level 1, the store refuses a value that is too long.
-            let _ = require_level_2(self.member, self.status, self.now);
-        }
         Ok(())
     }
 
     fn restore(&mut self, key: &Key<'_>, value: &Restored, ttl_ms: Option<u64>) -> WriteResult {
-        self.prepare_restore(key, value)?;
+        self.check_restore(key, value)?;
         let (entries, appends) = match value {
             Restored::String(value) => return self.set(key, value, ttl_ms, Limit::Store),
             Restored::Collection { entries, appends } => (entries, *appends),

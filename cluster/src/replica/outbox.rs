@@ -255,12 +255,6 @@ impl Replica {
             return self.counts.one(Count::QueueFull);
         }
 
-        // A member may have been replaced by an older version, which does not accept a message with a large entry.
-        let is_large = message.len() > member.config().max_message_bytes;
-        if is_large && self.status.level_allowed_by(peer).is_none_or(|level| level == 0) {
-            return self.counts.one(Count::NoLink);
-        }
-
         // Every member would send the same entries to a peer that is catching up, so only one of them does. If that
         // supplier fails or has nothing more to send, this node's retransmissions get through. Short messages carry the
         // digests, and a probe is specific to this node, so both are exempt. Nothing has failed, so nothing is counted.
@@ -325,7 +319,6 @@ mod tests {
         let status = Status::new(
             name.into(),
             256,
-            0,
             &publisher,
             &watch::Sender::new(PeerStatus::default()),
             &watch::Sender::default(),

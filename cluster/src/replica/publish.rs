@@ -74,7 +74,6 @@ impl Replica {
         status.incarnation = member.incarnation();
         status.is_retired = member.replica().is_retired();
         status.is_disk_full = self.disk.is_full();
-        status.feature_level = member.feature_level();
         if !status.members.iter().map(|name| &**name).eq(member.members()) {
             status.members = Arc::new(member.members().map(Arc::from).collect());
         }
@@ -131,9 +130,6 @@ impl Replica {
 fn log_changes(before: &ReplicaStatus, status: &ReplicaStatus) {
     if status.catch_up != before.catch_up && status.catch_up.check().is_ok() {
         tracing::info!("the node has caught up");
-    }
-    if status.feature_level != before.feature_level {
-        tracing::info!("the cluster is at feature level {}", status.feature_level);
     }
     if before.members.len() <= 1 && status.members.len() > 1 {
         tracing::info!("this node is one of {} members", status.members.len());

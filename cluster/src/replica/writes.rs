@@ -14,7 +14,6 @@ use super::command::{Op, OpError, WriteResult};
 use super::counters::{Batch, OPEN_BATCHES_MAX};
 use super::evictor::{Capacity, awaits_disk};
 use super::operations::Executor;
-use super::upgrade::require_level_1;
 use crate::counts::Count;
 use crate::error::Error;
 use crate::status::Status;
@@ -30,7 +29,7 @@ pub(super) enum Waiter {
     Batch(watch::Sender<Option<WriteResult>>),
 }
 
-/// A write that waits for space or for a feature level. Later writes stay in their queue meanwhile.
+/// A write that waits for memory or space. Later writes stay in their queue meanwhile.
 pub(super) struct Deferred {
     op: Op,
     reply: oneshot::Sender<WriteResult>,
@@ -47,7 +46,6 @@ impl OpError {
             Self::Replaced => return Error::NotJoined("a newer process with this node's name has replaced it".into()),
             Self::Joining(progress) => return Error::NotJoined(progress.to_string()),
             Self::QueueFull | Self::DiskBacklog(_) => return Error::Busy,
-            Self::FeatureLevel(why) => return Error::FeatureLevel(why),
             Self::Type(error, _) => return Error::of_type(error),
             Self::TooLong { max_bytes } => Kind::TooLong { max_bytes },
             Self::Unanswered => {
@@ -88,9 +86,9 @@ impl OpError {
 }
 
 impl Replica {
-    /// Executes a write, or defers it until there is a feature level, memory and space for it.
+    /// Executes a write, or defers it until there is memory and space for it.
     pub(super) fn write(&mut self, op: Op, reply: oneshot::Sender<WriteResult>, now: Now) {
-        if self.poll_level(&op).is_pending() || self.poll_workspace(&op).is_pending() {
+        if self.poll_workspace(&op).is_pending() {
             self.deferred = Some(Deferred { op, reply, awaited: None });
             return;
         }
@@ -124,14 +122,6 @@ impl Replica {
         Poll::Ready(())
     }
 
-    /// Makes an edit wait, for a limited time, until the cluster has switched to the feature level that it needs.
-    fn poll_level(&mut self, op: &Op) -> Poll<()> {
-        match (op, self.node.member()) {
-            (Op::Edit { edit, .. }, Some(member)) => self.level.poll_level(edit.feature_level(), member, &self.status),
-            _ => Poll::Ready(()),
-        }
-    }
-
     /// Evicts keys for a write of this size. Returns the receipt of a change that the disk has to commit first.
     pub(super) fn make_space(&mut self, bytes: usize, now: Now) -> Option<Receipt> {
         loop {
@@ -139,7 +129,6 @@ impl Replica {
             if !self.evictor.is_due(member, bytes) {
                 return None;
             }
-            require_level_1(member, &self.status, now).ok()?;
 
             let latest_write = self.uncommitted.back().map(|(receipt, _)| receipt);
             let uncommitted = latest_write.filter(|receipt| awaits_disk(member, receipt));
@@ -158,7 +147,7 @@ impl Replica {
         }
     }
 
-    /// Continues a write that has waited for the disk to commit an eviction, or for a feature level.
+    /// Continues a write that has waited for the disk to commit an eviction, or for memory.
     pub(super) fn resume_deferred(&mut self, now: Now) {
         let Some(Deferred { op, reply, awaited }) = self.deferred.take() else { return };
         let Some(member) = self.node.member() else { return self.write_now(&op, reply, now) };

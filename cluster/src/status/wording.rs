@@ -5,11 +5,10 @@ use std::fmt::Display;
 use super::Status;
 
 /// The service's flags that such messages name, and what a user of the library reads instead.
-const REPLACEMENTS: [(&str, &str); 8] = [
+const REPLACEMENTS: [(&str, &str); 7] = [
     (" (--hand-over-seconds)", ""),
     ("--cluster-name", "Builder::cluster_name"),
     ("--expect-members", "Builder::expect_members"),
-    ("--feature-level", "Builder::feature_level"),
     ("--forget-after", "Builder::forget_after"),
     ("--max-memory", "Builder::max_memory"),
     ("--max-nodes", "Builder::max_nodes"),

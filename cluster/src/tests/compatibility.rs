@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::{Cluster, Guest, Node, all_have, key, port, until};
 use crate::counts::Count;
-use crate::protocol::{HELLO_BYTES_MAX, Hello, decode, encode};
+use crate::protocol::{HELLO_BYTES_MAX, Hello, NodeMetadata, decode, encode};
 use crate::replica::TEMPORARILY_UNAVAILABLE;
 use crate::test_support::log::Log;
 use crate::transport::{Bytes, CloseReason, Connection as _, Disconnect, Transport as _};
@@ -154,4 +154,28 @@ async fn probes_and_tunnels_need_no_version() {
     let _link = guest.connect(Guest::hello("n2")).await;
     let tunnel = Hello { is_tunnel: true, ..hello };
     assert!(guest.greet(encode(&tunnel).into()).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_does_not_serve_beside_a_member_that_holds_the_cluster_below_the_keyspace() {
+    for allowed_level in [0, 1] {
+        let log = Log::capture();
+        let cluster = Cluster::default();
+        let one = cluster.start("n1", &[]);
+        let three = cluster.start("n3", &["n1"]);
+        all_have(&[&one, &three], &["n1", "n3"], &[]).await;
+        let held = old_hello(|hello| {
+            hello.knows_you = true;
+            hello.version = Some("0.1.12".into());
+            hello.metadata = Some(NodeMetadata { allowed_level, ..NodeMetadata::default() }.into());
+        });
+
+        // The other member is ready, but this node has only just started.
+        let reply = Guest::new(&cluster, key("n2")).greet(held).await;
+
+        assert_eq!(reply, Err(Disconnect::Closed(CloseReason::NoKeyspace)));
+        let step = "Clusters that are held below level 2 must switch on 0.1.12 first";
+        until("the node reports the upgrade step", async || reports(&one, step)).await;
+        assert!(log.count(&format!("cannot replicate with n2: it allows only feature level {allowed_level}")) > 0);
+    }
 }

@@ -53,7 +53,6 @@ impl Fleet {
             config.core.config.strategy = Strategy::Relay;
             config.core.config.gossip_interval_ms = Some(200);
             config.core.config.incarnation = clock.wall_us();
-            config.core.feature_level = 2;
             config.core.limits =
                 config.core.limits.map(|limits| Limits { nodes: 128, rows: 512, known_peers: 128, ..limits });
             config.clock = Clock::simulated(clock.wall_us());

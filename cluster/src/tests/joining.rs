@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::config::address::seed;
 use crate::counts::Count;
 use crate::protocol::{ControlMessage, HELLO_BYTES_MAX, encode};
-use crate::replica::{Edit, Op, OpError, Outcome};
+use crate::replica::{Edit, Op, Outcome};
 use crate::supervisor::Shutdown;
 use crate::test_support::log::Log;
 use crate::transport::{Connection as _, Transport as _};
@@ -383,7 +383,6 @@ async fn the_first_node_counts_without_its_seeds_and_merges_later() {
         cluster.start_with(name, &["n1", "n2"], |config| {
             config.clock = clock;
             config.core.config.incarnation = clock.wall_us();
-            config.core.feature_level = 2;
         })
     };
     let edit = async |node: &Node, name: &'static [u8], edit| {
@@ -396,12 +395,12 @@ async fn the_first_node_counts_without_its_seeds_and_merges_later() {
     let one = start("n1");
     sleep(MINUTE).await;
     assert_eq!(add(&one, 1).await, Ok(1));
-    assert!(matches!(add_to_field(&one).await, Err(OpError::FeatureLevel(_))), "should fail: n2 may run 0.1.2");
+    assert_eq!(add_to_field(&one).await, Ok(1));
     let two = start("n2");
     sleep(MINUTE).await;
-    assert_eq!((add(&two, 1).await, add_to_field(&two).await), (Ok(2), Ok(1)));
+    assert_eq!((add(&two, 1).await, add_to_field(&two).await), (Ok(2), Ok(2)));
 
-    // It loses its data, and cannot reach a cluster that is at a higher level.
+    // It loses its data, and cannot reach its cluster.
     one.stop().await;
     cluster.network.cut_off(key("n2"));
     sleep(SECOND).await;
@@ -410,5 +409,5 @@ async fn the_first_node_counts_without_its_seeds_and_merges_later() {
     assert_eq!(add(&one, 4).await, Ok(4));
     cluster.network.heal(key("n2"));
     sleep(MINUTE).await;
-    assert_eq!((add(&one, 0).await, add(&two, 0).await, add_to_field(&one).await), (Ok(6), Ok(6), Ok(2)));
+    assert_eq!((add(&one, 0).await, add(&two, 0).await, add_to_field(&one).await), (Ok(6), Ok(6), Ok(3)));
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rumormill_core::storage::{Heap, LARGE_TEXT_BYTES, Limits, Storage as _};
+use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Change, Options, Strategy, Value};
 use rumormill_store::node::Disk;
 use serde_json::json;
@@ -27,7 +27,6 @@ fn start(name: &str, seeds: Vec<Target>, disk: Disk) -> (Node, Target) {
         ..Default::default()
     });
     options.limits = Some(Limits { keys: 100, values: 16, ..Heap::LIMITS });
-    options.feature_level = 1;
     options.adaptive_interval = true;
     let config = Config { seeds: seeds.into_iter().map(Seed::Node).collect(), disk, ..Config::new(name, options) };
 
@@ -58,11 +57,9 @@ async fn an_8_mib_transaction_is_recovered_and_sent_over_quic() {
     let folder = std::env::temp_dir().join(format!("rumormill-large-{}", std::process::id()));
     let (one, _) = start("n1", Vec::new(), Disk::new(Some(folder.clone())));
     let write = |key: &str, bytes: usize| json!({"type": "write", "key": key, "value": "x".repeat(bytes)});
-    assert_eq!(one.handle.status().stored_text_bytes(), 256);
     assert_eq!(one.ask(write("before", 256)).await["type"], "write_ok");
-    until("level 1", async || one.handle.status().stored_text_bytes() == LARGE_TEXT_BYTES).await;
 
-    // From level 1 on the store accepts large values, while the limit for clients stays.
+    // The store accepts large values, while the limit for clients stays.
     let staged = one.handle.query(|member, now| {
         (0..8).try_for_each(|key| {
             member.update(now, Change::Write { key: Value::Int(key), value: Value::Text(&value(key)) }).map(drop)

@@ -42,7 +42,6 @@ impl Site {
             config.core = Options::new(rumormill_core::Config { strategy, incarnation, ..Default::default() });
             let store_text_bytes = keys * 1_000;
             config.core.limits = Some(Limits { keys, store_text_bytes, text_bytes: 1_000, values: 16, ..Heap::LIMITS });
-            config.core.feature_level = 1;
             config.core.adaptive_interval = true;
             config.clock = Clock::simulated(self.clock.wall_us());
             change(config);
@@ -53,7 +52,7 @@ impl Site {
     async fn form<const N: usize>(&self, keys: [usize; N]) -> [Node; N] {
         let nodes: [Node; N] = std::array::from_fn(|at| self.start_with(&format!("n{}", at + 1), keys[at], |_| {}));
         sleep(10 * SECOND).await;
-        assert!(nodes.iter().all(|node| is_ready(node) && node.handle.status().replica().feature_level == 1));
+        assert!(nodes.iter().all(is_ready));
         nodes
     }
 }
@@ -118,7 +117,6 @@ async fn join_slowly(site: &Site, members: &[&str], name: &str, values: i64, bit
     sleep(10 * SECOND).await;
 
     let filled = nodes[0].handle.query(move |member, now| {
-        assert!(member.require_level_1(now));
         let value = "x".repeat(SLOW_JOIN_BYTES as usize / values as usize);
         for key in 0..values {
             member.update(now, Change::Write { key: Value::Int(key), value: Value::Text(&value) }).unwrap();

@@ -39,12 +39,13 @@ use tokio::time::sleep;
 
 use crate::config::Config;
 use crate::config::address::{Seed, Target};
+use crate::config::core_options::KEYSPACE_LEVEL;
 use crate::counts::{Count, Counts};
 use crate::error::Error;
 use crate::handle::Handle;
 use crate::identity::Identity;
 use crate::keyspace::Stored;
-use crate::protocol::{AddressEntry, HELLO_BYTES_MAX, Hello, encode};
+use crate::protocol::{AddressEntry, HELLO_BYTES_MAX, Hello, NodeMetadata, encode};
 use crate::replica::{MALFORMED_REQUEST, NOT_SUPPORTED, Op, OpError, TEMPORARILY_UNAVAILABLE};
 use crate::supervisor::{Shutdown, Supervisor};
 use crate::transport::memory::{Memory, MemoryConnection, Network};
@@ -330,6 +331,7 @@ impl Guest {
     /// The `Hello` of a process that started at `born`, with its wall clock.
     fn hello_at(name: &str, born: u64, clock_us: Option<u64>) -> Bytes {
         let entry = AddressEntry { name: name.into(), born, revision: 0, addresses: Vec::new() };
+        let metadata = NodeMetadata { allowed_level: KEYSPACE_LEVEL, ..NodeMetadata::default() };
         encode(&Hello {
             entry,
             knows_others: true,
@@ -338,7 +340,7 @@ impl Guest {
             clock_us,
             members: None,
             version: Some(env!("CARGO_PKG_VERSION").into()),
-            metadata: None,
+            metadata: Some(metadata.into()),
             cluster: None,
             is_probe: false,
             is_tunnel: false,

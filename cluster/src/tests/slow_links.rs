@@ -130,7 +130,7 @@ fn start(size: usize, disks: Disks, store: Store, seed: u64) -> World {
     world.restart(0..size);
 
     let primary = world.primaries()[0];
-    world.ask(primary, "ZADD level-2 1 a\nSETRANGE row 20000 x\nSETRANGE report 700000 x");
+    world.ask(primary, "SETRANGE row 20000 x\nSETRANGE report 700000 x");
     if store == Store::Full {
         for page in 0..24 {
             assert_eq!(world.ask(primary, &format!("SETRANGE {page} 850000 x\nEXPIRE {page} 999")), ":1");

@@ -18,7 +18,6 @@ thread_local!(static SUSPENDED: Cell<Duration> = const { Cell::new(Duration::ZER
 /// Starts a node with a session and a counter window that expire in 10 s, and a key that expires in 60 s.
 async fn start() -> Node {
     let node = Cluster::default().start_with("n1", &[], |config| {
-        config.core.feature_level = 1;
         config.core.limits = None;
         config.is_embedded = true;
         config.clock = Clock::simulated(in_seconds(0)).with_suspends(|| SUSPENDED.get());
@@ -80,7 +79,6 @@ async fn readers_and_watchers_of_a_resumed_node_do_not_miss_a_renewed_key() {
     let clock = Clock::simulated(in_seconds(0)).with_suspends(|| SUSPENDED.get());
     let [writer, reader] = [("n1", &[][..]), ("n2", &["n1"])].map(|(name, seeds)| {
         cluster.start_with(name, seeds, |config| {
-            config.core.feature_level = 2;
             config.core.limits = None;
             config.is_embedded = true;
             config.clock = clock;

@@ -138,7 +138,6 @@ impl World {
         let wall_us = true_wall_us.saturating_add_signed(self.clock_offsets_s[at] * 1_000_000);
 
         self.cluster.start_with(NAMES[at], &NAMES[..self.processes.len()], |config| {
-            config.core.feature_level = 2;
             config.core.limits = Some(Heap::LIMITS);
             config.core.config.incarnation = wall_us;
             config.core.config.gossip_interval_ms = Some(350);

@@ -21,7 +21,6 @@ async fn restart_with(name: &str, errors_s: &[i64]) {
     let start = |name: &str, error_s: i64| {
         cluster.start_with(name, if name == "n1" { &[] } else { &["n1"] }, |config| {
             let wall_us = true_clock.wall_us().saturating_add_signed(error_s * 1_000_000);
-            config.core.feature_level = 2;
             config.core.limits = None;
             config.core.config.incarnation = wall_us;
             config.core.config.gossip_interval_ms = Some(350);

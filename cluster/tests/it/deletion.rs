@@ -1,4 +1,4 @@
-//! Feature level 1 through the library: the switch, freeing space, deadlines and counter resets.
+//! Deletion through the library: kept tombstones, freeing space, deadlines and counter resets.
 
 use std::time::Duration;
 
@@ -20,56 +20,110 @@ async fn metric(node: &Node, name: &str) -> u64 {
     values.iter().sum()
 }
 
-/// Three members at level 2, each with capacity for 100 keys.
+/// Three members, each with capacity for 100 keys.
 async fn small_cluster(network: &Network) -> [Node; 3] {
     let start = async |name| joined(network.builder(name).max_keys(100)).await;
     let nodes = [start("a").await, start("b").await, start("c").await];
     sleep(5 * SECOND).await;
-    for node in &nodes {
-        assert_eq!(metric(node, "feature_level").await, 2);
-    }
     nodes
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_member_postpones_the_switch_until_it_allows_it() {
+async fn the_only_feature_level_is_that_of_the_keyspace() {
     let network = Network::new();
-    let old = joined(network.builder("old").feature_level(0)).await;
-    let new = joined(network.builder("new")).await;
-    new.map::<u8>("map").insert("key", &1).copies(2).await.unwrap();
-    sleep(MINUTE).await;
-    assert_eq!(metric(&new, "feature_level").await, 0);
+    let folder = Folder::new("held");
 
-    old.stop().await.unwrap();
-    let upgraded = joined(network.builder("old")).await;
-    sleep(5 * SECOND).await;
-    assert_eq!(metric(&new, "feature_level").await, 2);
-    assert_eq!(metric(&upgraded, "feature_level").await, 2);
-    assert_eq!(upgraded.map::<u8>("map").get("key").unwrap(), Some(1));
-}
+    for level in [0, 1] {
+        let builder = network.builder("held").data_dir(&folder.0).feature_level(level);
+        let why = builder.start().await.unwrap_err().to_string();
+        assert!(why.contains("held below level 2 must switch on 0.1.12 first"), "{why}");
+    }
+    assert!(!folder.0.exists(), "a refused node should not touch its directory");
+    assert!(network.builder("future").feature_level(3).start().await.is_err());
 
-#[tokio::test(start_paused = true)]
-async fn a_level_0_node_reports_why_it_cannot_join() {
-    let network = Network::new();
-    let [a, ..] = &small_cluster(&network).await;
-
-    let old = network.builder("old").feature_level(0).start().await.unwrap();
-    let why = old.joined(10 * SECOND).await.unwrap_err().to_string();
-
-    assert!(why.contains("is at feature level 2, and old allows only level 0"), "{why}");
-    assert_eq!(a.members().len(), 3);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_lone_diskless_node_awaits_former_peers_before_switching() {
-    let node = joined(Network::new().builder("restarted")).await;
-    node.map::<u8>("map").insert("key", &1).await.unwrap();
-
-    // It waits for 30 s.
-    sleep(29 * SECOND).await;
-    assert_eq!(metric(&node, "feature_level").await, 0);
-    sleep(2 * SECOND).await;
+    let node = joined(network.builder("explicit").feature_level(2)).await;
     assert_eq!(metric(&node, "feature_level").await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_late_write_of_a_crashed_process_does_not_undo_a_confirmed_deletion() {
+    let network = Network::new();
+    let folder = Folder::new("late-write");
+    let [a, b] = network.start(["a", "b"]).await;
+    let writer = joined(network.builder("writer").data_dir(&folder.0)).await;
+    a.map::<u8>("map").insert("key", &1).copies(3).await.unwrap();
+
+    // These writes reach only the disk of a process that then crashes.
+    network.cut_off(&writer);
+    writer.map::<u8>("map").insert("key", &2).await.unwrap();
+    writer.map::<u8>("map").insert("witness", &2).await.unwrap();
+    network.kill(&writer);
+    network.heal_all();
+    sleep(SECOND).await;
+
+    // Its successor has no disk, and confirms the deletion like all other members.
+    let successor = joined(network.builder("writer")).await;
+    a.map::<u8>("map").remove("key").copies(3).await.unwrap();
+    sleep(5 * MINUTE).await;
+    network.kill(&successor);
+
+    let writer = joined(network.builder("writer").data_dir(&folder.0)).await;
+    sleep(MINUTE).await;
+
+    for node in [a, b, writer] {
+        let map = node.map::<u8>("map");
+        assert_eq!(map.get("witness").unwrap(), Some(2), "the late writes should have reached {}", node.name());
+        assert_eq!(map.get("key").unwrap(), None, "{}", node.name());
+    }
+}
+
+/// Writes and deletes more keys than a store for 100 keys has space for, and waits for all confirmations.
+async fn churn(node: &Node) {
+    let map = node.map::<u8>("churn");
+    for key in 0..200 {
+        map.insert(&key.to_string(), &1).await.unwrap();
+        map.remove(&key.to_string()).await.unwrap();
+        sleep(SECOND).await;
+    }
+    sleep(MINUTE).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn kept_tombstones_give_way_to_writes() {
+    let network = Network::new();
+    let nodes = small_cluster(&network).await;
+    churn(&nodes[0]).await;
+    for node in &nodes {
+        // A store keeps tombstones in a quarter of its capacity.
+        assert_eq!((metric(node, "kept_tombstones").await, metric(node, "tombstones").await), (25, 0));
+        assert_eq!((metric(node, "keys").await, metric(node, "used").await), (0, 0));
+    }
+
+    for key in 0..100 {
+        nodes[0].map::<u8>("live").insert(&key.to_string(), &1).await.unwrap();
+    }
+    sleep(MINUTE).await;
+
+    for node in &nodes {
+        assert_eq!(node.map::<u8>("live").len(), 100, "{}", node.name());
+        assert!(node.is_ready(), "{}", node.name());
+        assert_eq!(metric(node, "kept_tombstones").await, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn kept_tombstones_cause_no_eviction_of_live_keys() {
+    let node = joined(Network::new().builder("cache").max_keys(100).eviction("allkeys-lru")).await;
+    // Eviction starts at 90 keys, which these would exceed together with 25 tombstones.
+    for key in 0..80 {
+        node.map::<u8>("live").insert(&key.to_string(), &1).await.unwrap();
+    }
+
+    churn(&node).await;
+
+    assert!(metric(&node, "kept_tombstones").await > 10);
+    assert_eq!(node.map::<u8>("live").len(), 80);
+    assert_eq!(metric(&node, "redis_evicted_keys_total").await, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -116,15 +116,6 @@ async fn http_edits_report_their_outcome_and_reject_bad_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edit_fails_while_a_member_holds_the_feature_level_back() {
-    let network = Network::new();
-    let _old = joined(network.builder("old").feature_level(1)).await;
-    let key = joined(network.builder("new")).await.key("k");
-    key.set_field("a", "1").await.unwrap();
-    assert!(matches!(key.increment_field("a", 1).await, Err(Error::FeatureLevel(_))));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_full_store_refuses_additions_unless_it_evicts() {
     for (policy, evicts) in [("noeviction", false), ("allkeys-lru", true)] {
         let node = joined(Network::new().builder("a").max_keys(200).eviction(policy)).await;
@@ -144,7 +135,7 @@ async fn a_full_store_refuses_additions_unless_it_evicts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_edit_of_a_new_cluster_waits_for_the_feature_level() {
+async fn an_edit_succeeds_as_soon_as_a_cluster_has_formed() {
     let network = Network::new();
     network.set_latency(Duration::from_millis(50));
     let a = joined(network.builder("a")).await;

@@ -129,7 +129,7 @@ async fn only_live_data_counts_as_used_while_a_member_is_down() {
 
     // Only `m/b` is live. It has 8 bytes with its value.
     let metrics = one.metrics().await.unwrap();
-    assert!(!metrics.contains("\nrumormill_tombstones 0\n"), "{metrics}");
+    assert!(!metrics.contains("\nrumormill_kept_tombstones 0\n"), "{metrics}");
     for (table, used) in [("keys", 1), ("text_bytes", 8), ("memory_bytes", 320 + 2 * 8)] {
         assert!(metrics.contains(&format!("rumormill_used{{table=\"store_{table}\"}} {used}\n")), "{metrics}");
     }

@@ -39,9 +39,9 @@ async fn every_log_line_has_the_name_of_its_node() {
 async fn errors_and_log_lines_name_builder_options_and_no_flags() {
     let (log, errors) = logged("flags", async {
         let network = Network::new();
-        let one = network.builder("one").cluster_name("a").max_nodes(2).feature_level(0).start().await.unwrap();
+        let _one = network.builder("one").cluster_name("a").max_nodes(2).start().await.unwrap();
         let two = network.builder("two").cluster_name("a").max_nodes(2).expect_members(3).start().await.unwrap();
-        let mut errors = vec![two.joined(MINUTE).await.unwrap_err(), one.key("key").increment(1).await.unwrap_err()];
+        let mut errors = vec![two.joined(MINUTE).await.unwrap_err()];
 
         for (name, cluster) in [("three", "a"), ("four", "b")] {
             let refused = network.builder(name).cluster_name(cluster).start().await.unwrap();
@@ -58,7 +58,7 @@ async fn errors_and_log_lines_name_builder_options_and_no_flags() {
     .await;
 
     assert!(!log.contains("--") && !errors.contains("--"), "{log}{errors}");
-    for option in ["expect_members", "Builder::feature_level", "Builder::max_nodes", "Builder::cluster_name"] {
+    for option in ["expect_members", "Builder::max_nodes", "Builder::cluster_name"] {
         assert!(errors.contains(option), "{option} is not in {errors}");
     }
     assert!(log.contains("Builder::expect_members") && log.contains("the hand-over timed out"), "{log}");

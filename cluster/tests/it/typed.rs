@@ -117,28 +117,6 @@ async fn additions_leave_a_counter_with_their_window() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn level_0_allows_strings_and_names_the_lagging_member() {
-    let network = Network::new();
-    let _old = joined(network.builder("lagging").feature_level(0)).await;
-    let node = joined(network.builder("new")).await;
-    let map = node.map::<()>("m");
-
-    map.insert_bytes("k", b"text", Some(MINUTE)).await.unwrap();
-    sleep(10 * SECOND).await;
-    assert_eq!(http(&node, "GET", "/keys/m/k", "").await.remaining_ms.map(|ms| ms.div_ceil(1_000)), Some(50));
-
-    for error in [
-        map.insert_bytes("k", b"\xff", None).await.unwrap_err(),
-        map.expire("k", MINUTE).await.unwrap_err(),
-        node.counter("c").add_with_ttl(1, MINUTE).await.unwrap_err(),
-    ] {
-        assert!(matches!(&error, Error::FeatureLevel(why) if why.contains("lagging is older")), "{error}");
-    }
-    assert_eq!(http(&node, "PATCH", "/keys/m/k?ttl=5", "").await.status, 503);
-    assert_eq!(http(&node, "DELETE", "/keys/m/k", "").await.status, 200);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_hash_is_listed_in_pages_and_is_a_type_error_elsewhere() {
     let node = joined(Network::new().builder("a")).await;
     let hash = |fields: std::ops::Range<usize>| {

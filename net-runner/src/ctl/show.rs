@@ -3,7 +3,6 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use comfy_table::{CellAlignment, Table, presets};
 use rumormill_cluster::runner::size::format_size;
-use rumormill_core::FEATURE_LEVEL_MAX;
 use serde_json::Value;
 
 use super::options::Command;
@@ -132,29 +131,8 @@ fn members(answer: &Value) -> String {
         Some([]) => text += "Redis voters: none, so writes are not confirmed\n",
         Some(names) => text += &format!("Redis voters: {}\n", names.iter().map(plain).collect::<Vec<_>>().join(", ")),
     }
-    text + &feature_level(answer)
+    text
 }
-
-/// Names the members that keep the cluster from switching to the next feature level. Empty if there is none.
-fn feature_level(answer: &Value) -> String {
-    let Some(level) = answer["feature_level"].as_u64() else { return String::new() };
-    let Some(release) = LEVEL_RELEASES.get(level as usize) else { return String::new() };
-
-    let members = answer["members"].as_object().into_iter().flatten();
-    let blocker = |(name, member): (&String, &Value)| match member["allowed_level"].as_u64() {
-        Some(allowed) if allowed <= level => Some(format!("{name} (older than {release}, or --feature-level {level})")),
-        None => Some(format!("{name} (not reached yet)")),
-        Some(_) => None,
-    };
-    let blockers: Vec<_> = members.filter_map(blocker).collect();
-    if blockers.is_empty() {
-        return String::new();
-    }
-    format!("feature level {level}; level {} is held back by {}\n", level + 1, blockers.join(", "))
-}
-
-/// The first version that supports each feature level, from level 1 on.
-const LEVEL_RELEASES: [&str; FEATURE_LEVEL_MAX as usize] = ["0.1.2", "0.1.3"];
 
 fn links(answer: &Value) -> String {
     let mut table = table(&["node", "address", "round trip", "since"]);

@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 use tokio::runtime::Runtime;
 
 use crate::support::ctl::ctl;
-use crate::support::{Folder, Node, SECRET, TIMEOUT, output, until};
+use crate::support::{Folder, Node, SECRET, TIMEOUT, output};
 
 #[derive(Clone, Copy, Debug)]
 enum Interface {
@@ -140,8 +140,6 @@ impl Cluster {
         let builder = library::Node::builder("n2").secret(SECRET).listen("127.0.0.1:0".parse().unwrap());
         let member = runtime.block_on(builder.join([format!("n1@{}", service.gossip)]).start()).unwrap();
         runtime.block_on(member.joined(TIMEOUT)).unwrap();
-
-        until("the cluster is at feature level 2", || service.json("/members")["feature_level"] == 2);
         Self { service, member, runtime }
     }
 

@@ -4,6 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
+use crate::support::resp::Resp;
 use crate::support::{Folder, Node, until};
 
 fn line(node: &Node, mut body: Value) -> Value {
@@ -28,17 +29,17 @@ fn a_full_node_names_the_option_on_every_route_and_recovers() {
     fs::write(folder.at("node.toml"), "max_memory = '32 MiB'").unwrap();
     let node = Node::start("n1", &["--config", &folder.at("node.toml")]);
 
-    // Below level 2, the store gets 6 MiB of this budget. An entry counts 320 bytes, its value, and its key twice.
+    // The store gets half of this budget. An entry counts 112 bytes, its key and its value.
     let value = "v".repeat(60_000);
-    let stored = fill(&node, &value, 200);
-    assert_eq!(stored, (6 << 20) / (320 + 2 * "big/000".len() + value.len()));
+    let stored = fill(&node, &value, 400);
+    assert_eq!(stored, (16 << 20) / (112 + "big/000".len() + value.len()));
 
     let advice =
-        "store full: its strings take at most 6291456 bytes (each key also counts 320 bytes); raise --max-memory";
+        "store full: its strings take at most 16777216 bytes (each key also counts 112 bytes); raise --max-memory";
     node.answers(&[
         ("PUT", "/keys/more", &value, 503, advice),
         ("PUT", "/store/more", &json!(value).to_string(), 503, advice),
-        ("GET", "/", "", 200, "<b>Full:</b> 6 MiB of 6 MiB"),
+        ("GET", "/", "", 200, "<b>Full:</b> 16 MiB of 16 MiB"),
     ]);
 
     let reply = line(&node, json!({"type": "txn", "txn": [["w", "small", 1], ["w", "more", value]]}));
@@ -48,22 +49,6 @@ fn a_full_node_names_the_option_on_every_route_and_recovers() {
     assert_eq!(node.metric("rumormill_refused_full_writes_total{kind=\"store\"}"), 4);
 
     node.answers(&[("DELETE", "/keys/big/000", "", 200, ""), ("PUT", "/keys/more", &value, 200, "")]);
-}
-
-#[test]
-fn the_store_has_a_larger_share_and_lower_charges_at_level_2() {
-    let folder = Folder::new("level-2-budget");
-    let node = Node::start("n1", &["--max-memory", "32MiB", "--data-dir", &folder.at("data")]);
-    let value = "v".repeat(60_000);
-    node.answers(&[("PUT", "/keys/big/000", &value, 200, "")]);
-    until("the node is at level 2", || node.metric("rumormill_feature_level") == 2);
-
-    // The store gets half of the budget. An entry counts 112 bytes, its key and its value.
-    let stored = fill(&node, &value, 400);
-    assert_eq!(stored, (16 << 20) / (112 + "big/000".len() + value.len()));
-
-    let advice = "at most 16777216 bytes (each key also counts 112 bytes); raise --max-memory";
-    node.answers(&[("PUT", "/keys/more", &value, 503, advice)]);
 }
 
 #[test]
@@ -79,9 +64,12 @@ fn usage_is_grouped_by_kind_and_prefix() {
         assert_eq!(node.status(method, path, body), 200, "{path}");
     }
 
-    // The two keys under `app/` count 320 bytes each, their 7-byte names twice, and 6 bytes of values.
+    // The two keys under `app/` count 112 bytes each, their 7-byte names, and 6 bytes of values.
     let usage = node.json("/usage");
-    assert_eq!(usage["prefixes"][0], json!({"kind": "keys", "prefix": "app/", "entries": 2, "bytes": 674}));
+    assert_eq!(
+        usage["prefixes"][0],
+        json!({"kind": "keys", "prefix": "app/", "entries": 2, "bytes": 2 * (112 + 7) + 6})
+    );
 
     let kinds = usage["kinds"].as_array().unwrap();
     assert_eq!(kinds.len(), 3, "{usage}");
@@ -92,7 +80,10 @@ fn usage_is_grouped_by_kind_and_prefix() {
     assert_eq!((&below["prefixes"][0]["prefix"], &below["other_prefixes"]["entries"]), (&json!("app/a/"), &json!(1)));
 
     let text = String::from_utf8(node.ctl_output(&["usage"]).stdout).unwrap();
-    assert!(["of 750 MiB", "--max-memory is 1 GiB", "hits", "674 B"].iter().all(|part| text.contains(part)), "{text}");
+    assert!(
+        ["of 809.6 MiB", "--max-memory is 1 GiB", "hits", "244 B"].iter().all(|part| text.contains(part)),
+        "{text}"
+    );
     node.answers(&[("GET", "/", "", 200, "&lt;b&gt;:"), ("GET", "/usage?ttl=1", "", 400, "unknown parameter")]);
 }
 
@@ -178,11 +169,11 @@ fn paging_through_the_store_finds_a_key_that_has_moved() {
     let keys = Vec::from_iter((0..20_000).map(|at| at.to_string()));
 
     // Deleted keys leave a gap between the slots of `first` and `last`.
-    client.expect(&[("ZADD level-2 1 a", ":1"), ("SET first x", "+OK")]);
+    client.expect(&[("SET first x", "+OK")]);
     client.pipeline(keys.chunks(1_000).map(|keys| format!("MSET {} x", keys.join(" x "))));
     client.expect(&[("SET last x", "+OK")]);
     client.pipeline(keys.chunks(1_000).map(|keys| format!("DEL {}", keys.join(" "))));
-    until("the slots are free", || !node.body("GET", "/usage", "").contains("deleted"));
+    until("only the kept tombstones remain", || node.metric("rumormill_tombstones") == 0);
 
     let next = node.json("/store?limit=1")["next"].take();
 
@@ -192,4 +183,26 @@ fn paging_through_the_store_finds_a_key_that_has_moved() {
     until("the keys have moved", || node.json("/store?limit=1")["next"] != next);
 
     assert!(node.body("GET", &format!("/store?from={next}"), "").contains("last"));
+}
+
+#[test]
+fn kept_tombstones_count_neither_as_keys_nor_as_used_memory() {
+    let node = Node::with_redis("n1", &["--max-memory", "32MiB"]);
+    let mut client = node.resp();
+    let figures = |client: &mut Resp| {
+        let info = client.ask("INFO memory keyspace");
+        let lines = info.lines().filter(|line| line.starts_with("used_memory:") || line.starts_with("db0:"));
+        let used = node.metric("rumormill_used{table=\"store_memory_bytes\"}");
+        (client.ask("DBSIZE"), lines.collect::<String>(), used, node.metric("rumormill_keys"))
+    };
+    client.expect(&[("SET live x", "+OK")]);
+    let before = figures(&mut client);
+
+    let deleted = 500;
+    client.pipeline((0..deleted).flat_map(|at| [format!("SET gone:{at} x"), format!("DEL gone:{at}")]));
+
+    assert_eq!(node.metric("rumormill_kept_tombstones"), deleted);
+    assert_eq!(node.metric("rumormill_tombstones"), 0);
+    assert_eq!(figures(&mut client), before);
+    client.expect(&[("KEYS *", "[live]"), ("RANDOMKEY", "live")]);
 }

@@ -134,7 +134,7 @@ fn wait_counts_other_members_and_a_scan_can_change_nodes() {
 }
 
 #[test]
-fn a_node_refuses_what_its_cluster_is_not_ready_for() {
+fn a_node_is_loading_until_its_cluster_is_ready() {
     let waiting = Node::start("n3", &[REDIS, "--expect-members=2"]);
     waiting.resp().expect(&[
         ("PING", "-LOADING ..."),
@@ -142,11 +142,6 @@ fn a_node_refuses_what_its_cluster_is_not_ready_for() {
         ("SET a 1", "-LOADING ..."),
         ("INFO persistence", "# Persistence\r\nloading:1..."),
     ]);
-    assert_eq!(waiting.metric("rumormill_feature_level"), 0);
-
-    let older = Node::start("n1", &["--feature-level=0"]);
-    let node = Node::with_redis("n2", &[&older.join("n1")]);
-    node.resp().expect(&[("GET a", "$-1"), ("SET a 1", "-ERR this write needs feature level 1, but n1 ...")]);
 }
 
 #[test]

@@ -53,9 +53,9 @@ fn the_page_counts_evictions_and_writes_to_a_full_store() {
         ("allkeys-lru", "Evictions", "rumormill_redis_evicted_keys_total{kind=\"allkeys_lru\"}"),
         ("noeviction", "Refusals", "rumormill_refused_full_writes_total{kind=\"store\"}"),
     ] {
-        let node = Node::start("n1", &["--max-memory", "32MiB", "--feature-level", "1", "--eviction", policy]);
-        // These 9 MB exceed the store's share of the budget.
-        for key in 0..150 {
+        let node = Node::start("n1", &["--max-memory", "32MiB", "--eviction", policy]);
+        // These 18 MB exceed the store's share of the budget.
+        for key in 0..300 {
             node.ask("PUT", &format!("/keys/{key}"), &value);
         }
 

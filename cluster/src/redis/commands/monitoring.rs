@@ -10,7 +10,7 @@ use crate::redis::parser::Args;
 use crate::redis::refusals::unknown_subcommand;
 
 /// About what a key, and a field or member, take in the store apart from their strings.
-const ENTRY_BYTES: usize = crate::memory::LEVEL_2_ENTRY_BYTES;
+const ENTRY_BYTES: usize = crate::memory::SERVICE_ENTRY_BYTES;
 const MEMBER_BYTES: usize = 23;
 /// The fields or members from which `MEMORY USAGE` estimates by default, and at most.
 const SAMPLES: usize = 5;

@@ -91,7 +91,6 @@ fn write_scores(cx: &mut Context<'_, '_>, args: Args<'_>, implied: Options) -> R
     if options.nx {
         cx.allow_local_check(args.get(1))?;
     }
-    cx.tx.require_level_2()?;
 
     if options == Options::default() {
         let added = cx.tx.set_scores(&key, members)?;

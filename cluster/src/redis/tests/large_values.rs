@@ -1,4 +1,4 @@
-//! Values beyond 1 MiB, which need feature level 2 and a sufficient budget.
+//! Values beyond 1 MiB, which need a sufficient budget.
 
 use super::Server;
 use super::memory::set_budget;
@@ -22,14 +22,4 @@ async fn a_value_may_have_one_32nd_of_the_budget() {
 
     assert!(client.ask(&[b"SET", b"a", &oversized]).await.contains("1/32 of --max-memory, which is 4194304 bytes"));
     client.expect("APPEND a v => -ERR the value is too large...\nSTRLEN a => :4194304").await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_value_may_have_1_mib_at_level_1() {
-    let server = Server::with_defaults().await;
-    let mut client = server.connect();
-    let oversized = vec![0xff; (1 << 20) + 1];
-
-    assert_eq!(client.ask(&[b"SET", b"a", &oversized[1..]]).await, "+OK");
-    assert!(client.ask(&[b"SET", b"a", &oversized]).await.contains("more than 1 MiB needs feature level 2"));
 }

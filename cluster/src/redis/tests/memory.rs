@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{JoinAll, join_all};
-use rumormill_core::FEATURE_LEVEL_MAX;
 use rumormill_core::storage::{Heap, Storage as _};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -21,14 +20,13 @@ const MIB: usize = 1 << 20;
 /// The size of a member that [`write_board`] writes.
 const MEMBER_BYTES: usize = 10_000;
 
-/// Configures `--max-memory` and `--eviction`, and allows the highest feature level.
+/// Configures `--max-memory` and `--eviction`.
 pub(super) fn set_budget(config: &mut Config, budget_mib: usize, policy: Policy) {
     let options = MemoryOptions { max_memory: Some(budget_mib * MIB), ..Default::default() };
     let mut limits = Heap::LIMITS;
     config.memory = Some(Memory::derive(options, &mut limits));
     config.eviction = policy;
     config.core.limits = Some(limits);
-    config.core.feature_level = FEATURE_LEVEL_MAX;
 }
 
 /// A node whose clients use its own pool.
@@ -38,9 +36,7 @@ pub(super) async fn start(budget_mib: usize, policy: Policy) -> (Server, Client)
     let redis = RedisConfig { runs_scripts: true, local_nx: vec!["*".into()], ..RedisConfig::default() };
     server.shared = Arc::new(Shared::new(server.node.handle().clone(), redis));
 
-    // A lone node switches to feature level 2 with its first sorted set.
-    let mut client = server.connect();
-    client.expect("ZADD level-2 1 a => :1").await;
+    let client = server.connect();
     (server, client)
 }
 

@@ -54,10 +54,8 @@ fn first_node() -> Seed {
     Seed::Node(Target { name: "n1".into(), host: Some("127.0.0.1:1".into()) })
 }
 
-/// The options of the core at feature level 1.
 fn core_options(config: rumormill_core::Config) -> rumormill_core::Options {
     let mut options = rumormill_core::Options::new(config);
-    options.feature_level = 1;
     options.limits = Some(Heap::LIMITS);
     options
 }

@@ -8,11 +8,11 @@ use crate::transport::memory::Network;
 
 async fn start() -> Server {
     let config = RedisConfig { local_nx: vec!["open*".into()], ..RedisConfig::default() };
-    Server::start_in(&Network::default(), 1, config, 256 << 20, |node| node.core.feature_level = 2).await
+    Server::start_in(&Network::default(), 1, config, 256 << 20, |_| {}).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lone_node_switches_to_level_2_and_runs_the_transaction_once() {
+async fn the_first_transaction_of_a_new_node_can_write_a_sorted_set() {
     let cases = "MULTI => +OK
         INCR hits => +QUEUED
         ZADD z 1.5 a 2 b => +QUEUED
@@ -20,18 +20,6 @@ async fn a_lone_node_switches_to_level_2_and_runs_the_transaction_once() {
         ZRANGE z +inf (1 BYSCORE REV WITHSCORES => *4 b 2 a 1.5
         TYPE z => +zset";
     start().await.connect().expect(cases).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn writes_are_refused_with_the_reason_at_level_1() {
-    let cases = "SADD s a => :1
-        ZADD z 1 a => -ERR sorted sets, field counters and decimals need feature level 2...
-        HINCRBY h f 1 => -ERR sorted sets, field counters and decimals need feature level 2...
-        INCRBYFLOAT k 1 => -ERR sorted sets, field counters and decimals need feature level 2...
-        ZUNIONSTORE s 1 s => -ERR sorted sets, field counters and decimals need feature level 2...
-        SUNIONSTORE t s => :1
-        ZCARD z => :0";
-    Server::with_defaults().await.connect().expect(cases).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -350,7 +350,6 @@ async fn a_removal_covers_a_set_that_two_nodes_have_created_concurrently() {
         let network = Network::default();
         let servers = start_cluster(&network, PrimaryMode::Off).await;
         let mut scene = Scene::on(&servers[2], uses).await;
-        scene.job.expect("ZADD level-2 1 a => :1").await;
         sleep(Duration::from_secs(5)).await;
 
         // The clock of `n1` is ahead. The later creation has one member, which it loses before the removal ends.
