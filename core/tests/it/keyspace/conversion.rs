@@ -163,6 +163,10 @@ fn a_node_of_version_0_1_12_is_greeted_only_if_it_allows_the_keyspace() {
     assert_eq!(receive(at_level_1(), r#""~level@2":0"#), (Ok(()), true));
     assert_eq!(receive(at_level_0(), r#""~level@1":0"#), (Err(Rejected::OtherProtocol), false));
     assert_eq!(receive(at_level_1(), ""), (Err(Rejected::OtherProtocol), false));
+
+    // The messages are a second apart, so by the last of these the peer has ignored its greetings for over 5 s.
+    let [.., (handled, _)] = [(); 3].map(|()| receive(at_level_1(), r#""~level@2":0"#));
+    assert_eq!(handled, Err(Rejected::OtherProtocol));
 }
 
 #[test]
