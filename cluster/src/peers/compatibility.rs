@@ -14,6 +14,7 @@ use super::PeerManager;
 use crate::config::core_options::KEYSPACE_LEVEL;
 use crate::counts::Count;
 use crate::protocol::Hello;
+use crate::status::{CatchUp, HELD_BACK, ReplicaStatus};
 use crate::transport::{CloseReason, Disconnect, Transport};
 
 /// The oldest release that this version replicates with.
@@ -110,14 +111,28 @@ impl RefusedPeers {
         self.0.retain(|_, refused| refused.refused_at.elapsed() < CONTACT_TIMEOUT);
     }
 
-    /// Why clients have to wait, if a refused peer is the reason.
-    pub(super) fn obstacle(&self) -> Option<Arc<str>> {
-        let (name, Refused { why, .. }) = self.0.iter().find(|(_, refused)| refused.blocks_service)?;
-        Some(format!("this node cannot replicate with {name}: {why}").into())
+    /// A peer without which this node must not serve, and why it is refused.
+    fn blocker(&self) -> Option<(&Arc<str>, &str)> {
+        self.0.iter().find(|(_, refused)| refused.blocks_service).map(|(name, refused)| (name, &*refused.why))
     }
 }
 
 impl<T: Transport> PeerManager<T> {
+    /// Why clients have to wait, if an incompatible peer is the reason.
+    pub(super) fn incompatibility(&self, replica: &ReplicaStatus) -> Option<Arc<str>> {
+        let (name, why) = self.refused.blocker().or_else(|| Some((self.held_back_blocker(replica)?, HELD_BACK)))?;
+        Some(format!("this node cannot replicate with {name}: {why}").into())
+    }
+
+    /// A member that is [held back](ReplicaStatus::held_back), unless this node serves together with another one.
+    fn held_back_blocker<'a>(&self, replica: &'a ReplicaStatus) -> Option<&'a Arc<str>> {
+        let name = replica.held_back.first()?;
+
+        let replicates = |name: &Arc<str>| self.connections.contains_key(name) && !replica.held_back.contains(name);
+        let serves_with_others = replica.catch_up == CatchUp::Done && self.members.iter().any(replicates);
+        (!serves_with_others).then_some(name)
+    }
+
     /// Counts and reports a peer that has failed the [`check`].
     pub(super) fn on_incompatible(&mut self, hello: &Hello, why: String, is_outgoing: bool) {
         let name = &hello.entry.name;

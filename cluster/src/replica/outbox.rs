@@ -14,7 +14,7 @@ use super::command::NetworkEvent;
 use super::links::{Link, Links, SUPPLY_BYTES};
 use crate::counts::Count;
 use crate::protocol::{Form, is_compact};
-use crate::status::{Names, Status};
+use crate::status::{HELD_BACK, Names, Status};
 use crate::transport::{Bytes, HUGE_BYTES};
 
 /// The longest message that is buffered for a disconnected peer.
@@ -109,6 +109,7 @@ impl Replica {
                 // The end of a replaced connection can be reported late, and must not remove its successor.
                 if self.outbox.links.by_peer.get(&peer).is_some_and(|link| link.id == id) {
                     self.outbox.links.by_peer.remove(&peer);
+                    self.held_back.remove(&peer);
                 }
             }
             NetworkEvent::Messages { peer, frame } => self.hold_messages(&peer, &frame),
@@ -116,7 +117,7 @@ impl Replica {
         }
     }
 
-    fn handle_gossip(&mut self, peer: &str, message: &[u8]) {
+    fn handle_gossip(&mut self, peer: &Arc<str>, message: &[u8]) {
         let now = self.clock.now();
         let handled = if is_compact(message) {
             self.node.handle_compact(now, peer, message)
@@ -125,7 +126,16 @@ impl Replica {
         };
 
         match handled {
-            Ok(()) => {}
+            Ok(()) => {
+                self.held_back.remove(peer);
+            }
+            // The handshake has refused the peers that do not allow the keyspace at all.
+            Err(Rejected::OtherProtocol) => {
+                let is_news = self.held_back.insert(Arc::clone(peer));
+                if is_news {
+                    tracing::error!("cannot replicate with {peer}: {HELD_BACK}");
+                }
+            }
             // Normal while a join or departure is propagating.
             Err(Rejected::Stranger) => tracing::debug!("ignored a message from {peer}, which is not a member"),
             Err(why) => self.lines.log_rejected(&why, message),

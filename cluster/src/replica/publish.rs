@@ -77,6 +77,9 @@ impl Replica {
         if !status.members.iter().map(|name| &**name).eq(member.members()) {
             status.members = Arc::new(member.members().map(Arc::from).collect());
         }
+        if *status.held_back != self.held_back {
+            status.held_back = Arc::new(self.held_back.clone());
+        }
 
         let was_readmitted = before.is_retired && !status.is_retired;
         if self.status.peers().is_replaced || was_readmitted {

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::{Cluster, Guest, Node, all_have, key, port, until};
+use super::{Cluster, Guest, Node, all_have, in_seconds, key, port, until};
+use crate::clock::Clock;
 use crate::counts::Count;
 use crate::protocol::{HELLO_BYTES_MAX, Hello, NodeMetadata, decode, encode};
 use crate::replica::TEMPORARILY_UNAVAILABLE;
@@ -17,6 +18,7 @@ const HELLO_OF_0_1_2: &str = r##"#{"entry":{"name":"n2","born":1799144310036034,
 const REFUSAL: &str = "cannot replicate with n2: it runs version 0.1.2, and this node needs 0.1.12 or later. First do a \
                        rolling upgrade to 0.1.12, or stop all nodes and start them with this version";
 const REFUSED: Result<Bytes, Disconnect> = Err(Disconnect::Closed(CloseReason::OldVersion));
+const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_mins(1);
 
 /// The recorded `Hello` after `change`.
@@ -132,7 +134,7 @@ async fn an_old_member_that_returns_does_not_stop_a_running_cluster() {
     sleep(MINUTE).await;
 
     assert_eq!(Guest::new(&cluster, key("n2")).greet(old_members_hello()).await, REFUSED);
-    sleep(Duration::from_secs(1)).await;
+    sleep(SECOND).await;
 
     assert!(is_ready(&one));
     assert_eq!(log.count(REFUSAL), 1);
@@ -178,4 +180,38 @@ async fn a_node_does_not_serve_beside_a_member_that_holds_the_cluster_below_the_
         until("the node reports the upgrade step", async || reports(&one, step)).await;
         assert!(log.count(&format!("cannot replicate with n2: it allows only feature level {allowed_level}")) > 0);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_does_not_serve_beside_a_member_that_ignores_its_greetings() {
+    let log = Log::capture();
+    let cluster = Cluster::default();
+    let one = cluster.start_with("n1", &[], |config| config.clock = Clock::simulated(in_seconds(0)));
+    assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
+    let guest = Guest::new(&cluster, key("n2"));
+    let link = guest.connect(Guest::hello("n2")).await;
+    let step = "Clusters that are held below level 2 must switch on 0.1.12 first";
+
+    // Version 0.1.12 keeps sending the plain map while a member that does not allow the keyspace is down.
+    let plain = r#"{"src": "n2", "dest": "n1", "body": {"type": "gossip", "inc": 1, "digest": {"~level@2": 0}}}"#;
+    let send_for = async |seconds| {
+        for _ in 0..seconds {
+            link.send_unreliable(plain.into()).await.unwrap();
+            // A peer that does not read its messages would be disconnected.
+            let _ = timeout(SECOND, async { while link.receive_first(usize::MAX).await.is_ok() {} }).await;
+        }
+    };
+
+    send_for(2).await;
+    assert!(!reports(&one, step), "a peer needs time to switch");
+
+    send_for(10).await;
+    assert!(reports(&one, step));
+    assert_eq!(one.ask(json!({"type": "broadcast", "message": 1})).await["code"], TEMPORARILY_UNAVAILABLE);
+    assert_eq!(log.count("ERROR"), 1);
+
+    let switched = r#"{"src": "n2", "dest": "n1", "body": {"type": "gossip", "inc": [1, 2, 0], "digest": {}}}"#;
+    link.send_unreliable(switched.into()).await.unwrap();
+    sleep(SECOND).await;
+    assert!(!reports(&one, step));
 }
