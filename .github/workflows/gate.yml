@@ -24,7 +24,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          # The compatibility checks build past releases from the history.
+          # The checks of released versions build the last release from the history.
           fetch-depth: 0
           persist-credentials: false
       - name: Install Rust

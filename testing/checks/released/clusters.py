@@ -1,6 +1,7 @@
 """Clusters of nodes of a released version and of this one. All nodes have to come to hold the same."""
 
 import json
+import shlex
 import shutil
 import subprocess
 import tempfile
@@ -8,37 +9,50 @@ import time
 from contextlib import ExitStack
 
 from nodes import PATIENCE_S, Failed, Service, free_ports
-from programs import ROOT
+from programs import ROOT, WORK
 
 STRATEGIES = ["rumor", "relay"]
 WORKLOADS = {"g-set": ["--values", "mixed"], "pn-counter": [], "kv": ["--values", "mixed", "--delete-share", "0.3"]}
-# A node of this version and a released one are killed, and start again with their data.
-FAULTS = "1 kill n1\n2 restart n1\n2.5 kill n4\n3.5 restart n4\n"
+NODES = ["n0", "n1", "n2", "n3", "n4"]
+# Each node in turn is killed, and starts again with its data.
+FAULTS = "".join(f"{at} kill {name}\n{at}.5 restart {name}\n" for at, name in enumerate(NODES, 1))
+# Runs the released node at the first start, and this version afterwards. Its first argument is the name of the node.
+UPGRADING = """#!/bin/sh
+starts="$(dirname "$0")/$1" && shift
+if [ -e "$starts" ]; then program={ours}; else program={theirs}; fi
+echo "$program" >>"$starts"
+exec "$program" "$@"
+"""
 
 
 def check_processes(ours, theirs, strategy, workload):
-    """Five processes, of which two are released ones. The lab asks them, kills some, and judges."""
-    results = theirs / "lab" / f"{strategy}-{workload}"
-    shutil.rmtree(results, ignore_errors=True)
-    results.mkdir(parents=True)
-    (results / "schedule").write_text(FAULTS)
+    """Five released processes are upgraded in turn. The lab asks them meanwhile, and judges."""
+    # Blanks part the argument of --bin-for, and the path of the checkout may have some.
+    results = (WORK / "lab" / f"{strategy}-{workload}").relative_to(ROOT)
+    shutil.rmtree(ROOT / results, ignore_errors=True)
+    (ROOT / results).mkdir(parents=True)
+    (ROOT / results / "schedule").write_text(FAULTS)
+    new, old = (str(folder / "rumormill") for folder in [ours, theirs])
+    (ROOT / results / "node").write_text(UPGRADING.format(ours=shlex.quote(new), theirs=shlex.quote(old)))
+    (ROOT / results / "node").chmod(0o755)
     run = ["--workload", workload, *WORKLOADS[workload], "--node-count", "5", "--rate", "20", "--latency", "10"]
-    run += ["--time-limit", "4", "--schedule", results / "schedule", "--disk", "--results", results]
+    run += ["--time-limit", "7", "--schedule", results / "schedule", "--disk", "--results", results / "run"]
     run += ["--recovery", "12", "--seed", "0"]
     # With its interval known, a cluster that does not fall silent is wrong as well.
     options = ["--strategy", strategy, "--workload", workload]
-    run += ["--interval", "460", "--bin", ours / "rumormill"]
-    # Blanks part this argument, and the path of the checkout may have some.
-    released = (theirs / "rumormill").relative_to(ROOT)
-    run += ["--bin-for", " ".join([f"n3,n4={released}", *options]), "--", *options]
-    done = subprocess.run([ours / "rumormill-lab", "test", *run], cwd=ROOT, capture_output=True, text=True)
+    run += ["--interval", "460", "--bin", new]
+    for name in NODES:
+        run += ["--bin-for", " ".join([f"{name}={results}/node", name, *options])]
+    done = subprocess.run([ours / "rumormill-lab", "test", *run, "--", *options], cwd=ROOT, capture_output=True, text=True)
     if done.returncode != 0:
-        raise Failed(f"n3 and n4 are released nodes, the others are of this checkout\n{done.stdout}{done.stderr}")
+        raise Failed(f"each node is a released one until its restart\n{done.stdout}{done.stderr}")
+    for name in NODES:
+        if (starts := (ROOT / results / name).read_text().splitlines()) != [old, new]:
+            raise Failed(f"{name} was not upgraded: it ran {starts}")
 
 
 def check_services(ours, theirs, strategy):
     """Three services, of which two are released ones. Clients write to all of them. Both are upgraded in turn."""
-    # A released node founds the cluster: a cluster of only new nodes may switch to a level that released ones cannot join.
     programs = [theirs, ours, theirs]
     try:
         write_and_upgrade([program / "rumormill-net" for program in programs], ours / "rumormill-net", strategy)
@@ -80,10 +94,9 @@ def write_and_upgrade(programs, new, strategy):
             held.wait_for(nodes, "after all nodes were upgraded")
 
 
-def check_named(ours, theirs, released, strategy, knows_names):
-    """Five services, of which the first are released ones, so a released one may be the relay. Counters and sets by name, and keys that expire,
-    work at the new ones; the released ones hold all of it. In the end a new one is replaced by a released one.
-    A release that `knows_names` serves named counters and sets; an older one shows their reserved keys."""
+def check_named(ours, theirs):
+    """Five services, of which the first two are released ones, so a released one may be the relay. Counters and sets by name, and keys that expire,
+    work at the new ones; the released ones hold all of it. In the end a new one is replaced by a released one."""
     with ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="released-"))
         names = [f"n{at}" for at in range(1, 6)]
@@ -91,11 +104,10 @@ def check_named(ours, theirs, released, strategy, knows_names):
 
         def start(name, program):
             joins = [f"--join={names[0]}@{addresses[names[0]]}"] if name != names[0] else []
-            options = ["--strategy", strategy, *joins]
-            return stack.enter_context(Service(program / "rumormill-net", folder, name, addresses[name], options))
+            return stack.enter_context(Service(program / "rumormill-net", folder, name, addresses[name], joins))
 
-        nodes = [start(name, theirs if at < released else ours) for at, name in enumerate(names)]
-        new = nodes[released:]
+        nodes = [start(name, theirs if at < 2 else ours) for at, name in enumerate(names)]
+        new = nodes[2:]
         for number, node in enumerate(new, 1):
             for body in [
                 {"type": "counter_add", "counter": "jobs", "delta": number},
@@ -106,18 +118,12 @@ def check_named(ours, theirs, released, strategy, knows_names):
             ]:
                 if (reply := node.ask(body))["type"] != body["type"] + "_ok":
                     raise node.failed(f"answers {reply} to {body}")
-        total, cells = len(new) * (len(new) + 1) // 2 + 10 * len(new), 3 * len(new)
-        shown = [0 if knows_names else cells] * released + [0] * len(new)
-        agree(nodes, lambda node: len(raw(node)) == shown[nodes.index(node)], "the keys of counters and sets")
+        total = len(new) * (len(new) + 1) // 2 + 10 * len(new)
         # Whoever adds while another one removes wins, so first all have to know of it.
         agree(nodes, is_settled, "that all agree")
         new[0].ask({"type": "set_remove", "set": "days", "element": "gone"})
-        cells -= len(new)
 
         def shows_all(node):
-            if node in nodes[:released] and not knows_names:
-                counted = sum(value for key, value in raw(node).items() if key.startswith("\ufdd0cjobs\ufdd0"))
-                return counted == total and len(raw(node)) == cells
             days = node.ask({"type": "set_read", "set": "days"}).get("value", [])
             counted = node.ask({"type": "counter_read", "counter": "jobs"}).get("value")
             return counted == total and sorted(days) == [node.name for node in new]
@@ -126,7 +132,6 @@ def check_named(ours, theirs, released, strategy, knows_names):
         agree(nodes, lambda node: not any("here" in key for key in store(node)), "no key whose time is over")
         nodes[-1].kill()
         nodes[-1] = start(names[-1], theirs)
-        released = 5
         agree(nodes[-1:], shows_all, "all of it, with a released version and the data of the new one")
         agree(nodes, is_settled, "that all agree, so that it is silent")
 
@@ -138,11 +143,6 @@ def is_settled(node):
 def store(node):
     entries = (node.get("/store?limit=100") or {"entries": []})["entries"]
     return {str(entry["key"]): entry["value"] for entry in entries}
-
-
-def raw(node):
-    """The reserved keys, as a released node shows them."""
-    return {key: value for key, value in store(node).items() if key.startswith("\ufdd0")}
 
 
 def agree(nodes, shows, what):

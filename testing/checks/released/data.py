@@ -26,10 +26,8 @@ PROCESSES = {
     "members": ([], ["n1"]),
     "twice": ([], ["n1", "n2"]),
     "named": ([], ["n1"]),
-    "level-1": (["--feature-level", "1"], ["n1"]),
+    "keyspace": (["--feature-level", "2"], ["n1"]),
 }
-# The options of each pair of services.
-SERVICES = {"service": [], "service-level-0": ["--feature-level", "0"]}
 INSTANCES = 66
 EVICTING = ["--forget-after", "60"]
 KEY_NOT_FOUND = 20
@@ -57,7 +55,7 @@ def write(folder, programs):
                     do(node, type="gossip_sync", messages=list(range(first, first + 500)))
                 for number in range(2_000):
                     do(node, type="write", key=number % 50, value=number)
-            if name in ("named", "level-1"):
+            if name in ("named", "keyspace"):
                 fill_named(node)
             if name == "members":
                 do(node, type="join", node_id="n9")
@@ -67,16 +65,36 @@ def write(folder, programs):
             with Process(programs / "rumormill", folder / name, "n1", members, options) as node:
                 do(node, type="add", delta=100)
         record(folder / name, {"program": "rumormill", "options": options, "members": members}, programs)
-    for name, options in SERVICES.items():
-        write_pair(folder / name, programs, options)
+    write_pair(folder / "service", programs)
     write_departed(folder / "departed", programs)
+    write_kept(folder / "kept", programs)
 
 
-def write_pair(folder: Path, programs: Path, options: list[str]) -> None:
-    """Writes the directories of two services. They are later opened without the options."""
+def write_kept(folder: Path, programs: Path) -> None:
+    """Writes the directory of a full node with tombstones beyond its capacity. They must still reject older writes."""
+    options, deleted = ["--max-keys", "64"], [f"deleted/{number}" for number in range(12)]
+    with Process(programs / "rumormill", folder, "n1", ["n1"], options) as node:
+        fill(node)
+        for key in deleted:
+            do(node, type="write", key=key, value="x")
+            do(node, type="kv_delete", key=key)
+        # `fill` has written three keys.
+        for key in [*range(60), "spare"]:
+            do(node, type="write", key=key, value=key)
+    questions = [*QUESTIONS, *(({"type": "kv_read", "key": key}, ["value", "ts"]) for key in range(60))]
+    # A full store would reject the older writes for another reason.
+    questions.append(({"type": "kv_delete", "key": "spare"}, ["type"]))
+    for key in deleted:
+        questions.append(({"type": "kv_merge", "entries": {key: {"value": "late", "ts": 1.5}}}, ["updated"]))
+        questions.append(({"type": "kv_read", "key": key}, ["value", "code"]))
+    record(folder, {"program": "rumormill", "options": options, "members": ["n1"]}, programs, questions)
+
+
+def write_pair(folder: Path, programs: Path) -> None:
+    """Writes the directories of two services."""
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
-    with Service(programs / "rumormill-net", folder, "n1", first, options) as one:
-        with Service(programs / "rumormill-net", folder, "n2", second, [*options, "--join", f"n1@{first}"]) as two:
+    with Service(programs / "rumormill-net", folder, "n1", first) as one:
+        with Service(programs / "rumormill-net", folder, "n2", second, ["--join", f"n1@{first}"]) as two:
             fill(one)
             fill_named(one)
             do(two, type="write", key="lamp", value="on again")
@@ -141,43 +159,54 @@ def do(node, **body):
         raise node.failed(f"answers {reply} to {body}")
 
 
-def record(folder, start, programs):
+def record(folder, start, programs, questions=QUESTIONS):
     """Notes what the nodes of a cluster show after a start."""
     with started(folder, start, programs) as nodes:
         wait_for(nodes[0], {"type": "kv_read", "key": "brief"}, {"code": KEY_NOT_FOUND})
         lines = [start]
-        for question, fields in QUESTIONS:
+        for question, fields in questions:
             reply = nodes[0].ask(question)
             lines.append([question, shown(reply, [field for field in fields if field in reply])])
     (folder / "shows").write_text("".join(json.dumps(line, ensure_ascii=False) + "\n" for line in lines))
 
 
+def recorded(folder):
+    """How the nodes of a cluster are started, and the questions with their answers."""
+    start, *answers = map(json.loads, (folder / "shows").read_text().splitlines())
+    return start, answers
+
+
 def check(folder, programs):
     """The nodes of a cluster have to show what was recorded, to hand it on to a new member, and to take changes."""
-    start, *answers = map(json.loads, (folder / "shows").read_text().splitlines())
+    start, answers = recorded(folder)
     with started(folder, start, programs) as nodes:
         for node in nodes:
             for question, expected in answers:
                 wait_for(node, question, expected)
         if start["program"] == "rumormill":
-            return change(nodes)
+            return change(nodes, answers)
         first, address = nodes[0], f"127.0.0.1:{free_ports(1)[0]}"
         join = f"--join={first.name}@{first.address}"
         with Service(first.program, first.directory, "n3", address, [join]) as new:
             for question, expected in answers:
                 if question["type"] != "members":
                     wait_for(new, question, expected)
-            change([*nodes, new])
+            change([*nodes, new], answers)
 
 
-def change(nodes):
-    """Changes all data types at the first node. All nodes have to hear of it."""
+def change(nodes, answers):
+    """Deletes the recorded keys at the first node, and changes all data types. All nodes have to hear of it."""
+    reads = [question for question, expected in answers if question["type"] == "kv_read" and "value" in expected]
+    for question in reads:
+        do(nodes[0], type="kv_delete", key=question["key"])
     new, of_set, of_counter = "after the upgrade", QUESTIONS[0][0], {"type": "gossip_status"}
     values, counter = nodes[0].ask(of_set)["local_messages"], nodes[0].ask(of_counter)["local_value"]
     do(nodes[0], type="broadcast", message=new)
     do(nodes[0], type="add", delta=1)
     do(nodes[0], type="write", key=new, value=new)
     for node in nodes:
+        for question in reads:
+            wait_for(node, question, {"code": KEY_NOT_FOUND})
         wait_for(node, of_set, {"local_messages": plain([*values, new])})
         wait_for(node, of_counter, {"local_value": counter + 1})
         wait_for(node, {"type": "kv_read", "key": new}, {"value": new})

@@ -106,10 +106,5 @@ def check(ours: Path, theirs: Path) -> None:
 
         for name in NAMES:
             replace(name)
-
-        def has_switched(node: Service) -> bool:
-            return bool(node.get("/members")["feature_level"] == 2)
-
-        wait_until(lambda: all(map(has_switched, nodes.values())), "all are at feature level 2", clients.work)
         clients.work()
         clients.wait_for_keys()

@@ -35,11 +35,11 @@ class Failed(Exception):
 class Node:
     """A program that runs until the end of a `with`, and whose log is kept for the case that it fails."""
 
-    def __init__(self, name, command):
+    def __init__(self, name, command, variables=None):
         self.name, self.asked = name, 0
         self.log = tempfile.TemporaryFile("w+", errors="replace")
         clean = {key: value for key, value in os.environ.items() if not key.startswith("RUMORMILL_")}
-        environment = {**clean, "RUMORMILL_SECRET": SECRET}
+        environment = {**clean, "RUMORMILL_SECRET": SECRET, **(variables or {})}
         pipe = subprocess.PIPE
         self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=self.log, env=environment)
         self.end_of_life = threading.Timer(LIFE_S, self.process.kill)
@@ -63,11 +63,14 @@ class Node:
         self.process.kill()
         self.process.wait()
 
+    def logged(self):
+        """The log so far. Reading it does not move the position at which the node writes."""
+        return os.pread(self.log.fileno(), 1 << 24, 0).decode(errors="replace")
+
     def failed(self, what):
         self.kill()
-        self.log.seek(0)
         # The log may show bytes that a node did not understand.
-        log = "".join(sign if sign.isprintable() or sign == "\n" else "·" for sign in self.log.read()[-1_000:])
+        log = "".join(sign if sign.isprintable() or sign == "\n" else "·" for sign in self.logged()[-1_000:])
         return Failed(f"{self.name} {what}\n{log}".rstrip())
 
     def ask(self, body):

@@ -1,4 +1,4 @@
-"""Data directories with Redis keys, which releases since 0.1.2 write.
+"""Data directories with Redis keys.
 
 Each such folder of `VERSION/data` has the directories of one cluster, and the file `keys` with what they store.
 """
@@ -13,13 +13,13 @@ from urllib.parse import unquote_to_bytes
 
 import data
 from nodes import free_ports
-from redis_nodes import Command, Model, RedisService, noon, wait_for_switch
+from redis_nodes import Command, Model, RedisService, noon
 
 BINARY = b"\x00\xff\xfe\r\n"
 # A day in 2056, counted from 1970.
 DAY = 31_500
 BRIEF_MS = 4_000
-# Above the limit of feature level 1. It repeats, so that git stores a few kilobytes.
+# More than 1 MiB. It repeats, so that git stores a few kilobytes.
 LARGE = BINARY * 250_000
 
 
@@ -85,7 +85,7 @@ def fill(model: Model, nodes: list[RedisService]) -> None:
 
 
 def create_numbers(name: str) -> list[Command]:
-    """A sorted set, a field counter and a decimal, which need feature level 2."""
+    """A sorted set, a field counter and a decimal."""
     return [
         ("ZADD", f"zset:{name}", "1.5", "ada", "1.5", "tie", -2, "old", "inf", BINARY, "-inf", ""),
         ("HINCRBY", f"tally:{name}", "views", 40),
@@ -110,7 +110,7 @@ def update_numbers(name: str, writer: str) -> list[Command]:
 
 
 def fill_numbers(model: Model, nodes: list[RedisService]) -> None:
-    """Like `fill`, for the types of feature level 2."""
+    """Like `fill`, for the types of `create_numbers`."""
     first, last = nodes[0], nodes[-1]
     for name in ["plain", "renewed", "deleted", "recreated", "reset", "removed"]:
         model.write(first, 0, create_numbers(name))
@@ -129,15 +129,15 @@ def fill_numbers(model: Model, nodes: list[RedisService]) -> None:
 
 
 @contextmanager
-def new_cluster(program: Path, folder: Path, size: int) -> Iterator[list[RedisService]]:
+def new_cluster(program: Path, folder: Path | None, size: int) -> Iterator[list[RedisService]]:
     addresses = [f"127.0.0.1:{port}" for port in free_ports(size)]
     with ExitStack() as stack:
         nodes = []
         for number, address in enumerate(addresses, 1):
             join = [f"--join=n1@{addresses[0]}"] if number > 1 else []
             nodes.append(stack.enter_context(RedisService(program, folder, f"n{number}", address, join)))
-        if size > 1:
-            wait_for_switch(nodes)
+        for node in nodes:
+            node.connect()
         yield nodes
 
 
@@ -233,10 +233,17 @@ def write(folder: Path, programs: Path) -> None:
     writers = {"redis": write_converged, "redis-diverged": write_diverged, "redis-checkpoint": write_checkpoint}
     writers |= {"redis-large": write_large, "redis-holes": write_holes}
     for name, writer in writers.items():
-        keys = writer(programs / "rumormill-net", folder / name).keys
-        lines = [json.dumps([key, *entry], sort_keys=True) + "\n" for key, entry in sorted(keys.items())]
-        (folder / name / "keys").write_text("".join(lines))
+        record(folder / name, writer(programs / "rumormill-net", folder / name))
         check(folder / name, programs)
+
+
+def record(folder: Path, model: Model) -> None:
+    lines = [json.dumps([key, *entry], sort_keys=True) + "\n" for key, entry in sorted(model.keys.items())]
+    (folder / "keys").write_text("".join(lines))
+
+
+def recorded(folder: Path) -> Model:
+    return Model({key: entry for key, *entry in map(json.loads, (folder / "keys").read_text().splitlines())})
 
 
 def change_every_key(model: Model, node: RedisService) -> None:
@@ -263,7 +270,7 @@ def change_every_key(model: Model, node: RedisService) -> None:
 
 def check(folder: Path, programs: Path) -> None:
     """The nodes must serve the recorded keys, copy them to a new member, update them, and keep them over a restart."""
-    model = Model({key: entry for key, *entry in map(json.loads, (folder / "keys").read_text().splitlines())})
+    model = recorded(folder)
     program = programs / "rumormill-net"
     with ExitStack() as stack:
         copy = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="released-"))) / "data"
@@ -272,9 +279,8 @@ def check(folder: Path, programs: Path) -> None:
         nodes = [stack.enter_context(RedisService(program, copy, *member)) for member in addresses.items()]
         model.wait_for(nodes, "after the start")
         address, join = f"127.0.0.1:{free_ports(1)[0]}", f"--join=n1@{nodes[0].address}"
-        nodes.append(stack.enter_context(RedisService(program, copy, "n3", address, [join])))
-        model.wait_for(nodes, "after n3 has joined")
-        wait_for_switch(nodes)
+        nodes.append(stack.enter_context(RedisService(program, copy, "new", address, [join])))
+        model.wait_for(nodes, "after a new member has joined")
         change_every_key(model, nodes[0])
         model.wait_for(nodes, "after every key was changed")
         for node in nodes:

@@ -125,11 +125,6 @@ class RedisService(Service):
                 found[f"{database} {text(name)}"] = [kind, value, deadline // DAY_S if deadline > 0 else None]
         return found
 
-    def levels(self) -> tuple[int, int]:
-        """The feature level in force, and the highest level that all members are known to allow."""
-        reply = self.get("/members")
-        return reply["feature_level"], min(member["allowed_level"] or 0 for member in reply["members"].values())
-
     def metric(self, name: str) -> int:
         return int(self.http("GET", "/metrics")[1].decode().partition(f"\nrumormill_{name} ")[2].split()[0])
 
@@ -158,15 +153,6 @@ class ForwardingService(RedisService):
         if self.replies.peek()[:8] in (b"", b"-LOADING"):
             raise ConnectionResetError
         return super().read(command)
-
-
-def wait_for_switch(nodes: Sequence[RedisService]) -> None:
-    """Waits until all nodes are at the highest feature level that the members allow, which is at least 1."""
-    end = time.monotonic() + PATIENCE_S
-    while late := [node for node in nodes if not 0 < (levels := node.levels())[0] == levels[1]]:
-        if time.monotonic() > end:
-            raise late[0].failed(f"does not switch its feature level: {late[0].get('/members')}")
-        time.sleep(0.05)
 
 
 def wait_for_voters(nodes: Sequence[RedisService]) -> None:

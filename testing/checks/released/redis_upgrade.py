@@ -10,7 +10,7 @@ from pathlib import Path
 
 from nodes import PATIENCE_S, Failed, free_ports
 from redis_data import BINARY, DAY, fill, fill_numbers, update_numbers
-from redis_nodes import Command, ForwardingService, Model, RedisService, noon, wait_for_switch, wait_for_voters
+from redis_nodes import Command, ForwardingService, Model, RedisService, noon, wait_for_voters
 
 NAMES = ["n1", "n2", "n3"]
 # Transactions that each ready node must acknowledge between two steps of the upgrade.
@@ -18,7 +18,7 @@ TRANSACTIONS_PER_STEP = 20
 PAUSE_S = 0.02
 
 
-def transaction(name: str, number: int, rng: random.Random, level: int) -> list[Command]:
+def transaction(name: str, number: int, rng: random.Random) -> list[Command]:
     """Commands for one node. Those on shared keys commute, and all others use keys that only this node writes."""
     own, field = f"{name}:{rng.randrange(4)}", f"field {rng.randrange(4)}"
     key = f"{rng.choice(['string', 'counter', 'hash', 'set'])}:{own}"
@@ -35,8 +35,7 @@ def transaction(name: str, number: int, rng: random.Random, level: int) -> list[
         ("DEL", key),
     ]
     shared: list[Command] = [("INCRBY", "hits", 1), ("HSET", "latest", name, number), ("SADD", "all", number)]
-    if level >= 2:
-        shared.append(rng.choice(update_numbers("shared", name)))
+    shared.append(rng.choice(update_numbers("shared", name)))
     return [("MULTI",), *rng.sample(choices, 3), *shared, ("EXEC",)]
 
 
@@ -51,13 +50,13 @@ class Load:
         self.changed = threading.Condition()
         self.is_over = threading.Event()
 
-    def run(self, level: int) -> None:
+    def run(self) -> None:
         numbers = itertools.count()
         try:
             while not self.is_over.wait(PAUSE_S):
                 with self.changed:
                     for name, node in self.ready.items():
-                        commands = transaction(name, next(numbers), self.rng, level)
+                        commands = transaction(name, next(numbers), self.rng)
                         self.model.write(node, self.rng.choice([0, 7]), commands)
                     self.rounds += 1
                     self.changed.notify_all()
@@ -122,13 +121,10 @@ def upgrade(new: Path, old: Path, strategy: str, has_disks: bool, has_primary: b
                 model.wait_for(load.ready.values(), when)
 
         nodes = [start(name, old) for name in NAMES]
-        wait_for_switch(nodes)
         fill(model, nodes)
-        level = nodes[0].levels()[0]
-        if level >= 2:
-            fill_numbers(model, nodes)
+        fill_numbers(model, nodes)
         with ThreadPoolExecutor(1) as pool:
-            clients = pool.submit(load.run, level)
+            clients = pool.submit(load.run)
             try:
                 load.wait_for_progress()
                 replace("n1", new)
@@ -140,7 +136,6 @@ def upgrade(new: Path, old: Path, strategy: str, has_disks: bool, has_primary: b
                 compare("after n1 was rolled back")
                 replace("n1", new)
                 replace("n3", new)
-                wait_for_switch(list(load.ready.values()))
                 if has_primary:
                     wait_for_voters(list(load.ready.values()))
                 load.wait_for_progress()
