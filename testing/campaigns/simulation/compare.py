@@ -107,19 +107,17 @@ def tail_figures(runs: list[Run], settings: str) -> dict[str, float]:
 
 
 def measure(program: Path, settings: str, samples: int) -> dict[str, list[float]]:
-    """Returns each figure's values by sample, or nothing if the core does not support the scenario."""
+    """Returns each figure's values by sample."""
     if settings in tails().values():
         batch = WAIT_BATCH if "sensors=" in settings else CATCH_UP_BATCH
         runs = probe.run(program, settings, samples * batch)
         measured = [tail_figures(runs[first : first + batch], settings) for first in range(0, len(runs), batch)]
     else:
         measured = [figures(run, settings) for run in probe.run(program, settings, samples)]
-    return {name: [sample[name] for sample in measured] for name in (measured[0] if measured else [])}
+    return {name: [sample[name] for sample in measured] for name in measured[0]}
 
 
 def verdict(old: list[float], new: list[float]) -> str:
-    if not old or not new:
-        return "WORSE" if old else "not compared"
     change = statistics.median(new) - statistics.median(old)
     if abs(change) <= max(max(old) - min(old), TOLERANCE * statistics.median(old)):
         return "same"
@@ -169,14 +167,14 @@ def main() -> int:
     with ThreadPoolExecutor(2) as pool:
         for scenario, settings in selected.items():
             old, new = pool.map(measure, programs, [settings] * 2, [options.seeds] * 2)
-            for figure in old | new or ["all"]:
-                name, sides = f"{scenario}/{figure}", [old.get(figure, []), new.get(figure, [])]
+            for figure in old:
+                name, sides = f"{scenario}/{figure}", [old[figure], new[figure]]
                 result = verdict(*sides)
-                if result == "WORSE" and sides[1] and statistics.median(sides[1]) <= accepted.get(name, -1):
+                if result == "WORSE" and statistics.median(sides[1]) <= accepted.get(name, -1):
                     result = "accepted"
                 counts[result] += 1
-                cells = "".join(f"{number(statistics.median(side)) if side else 'n/a':>12}" for side in sides)
-                spread = number(max(sides[0]) - min(sides[0])) if sides[0] else ""
+                cells = "".join(f"{number(statistics.median(side)):>12}" for side in sides)
+                spread = number(max(sides[0]) - min(sides[0]))
                 print(f"{name:42}{cells}{spread:>10}  {'' if result == 'same' else result}".rstrip(), flush=True)
     print(", ".join(f"{count} {result}" for result, count in counts.most_common()))
     return int(counts["WORSE"] > 0)

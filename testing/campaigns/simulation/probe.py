@@ -14,8 +14,6 @@ CHECKOUT = "checkout"
 SENSORS = "radio loss=0.2 load=reading changes=20 interval_ms=60000"
 LAYOUTS = {layout: f"{SENSORS} layout={layout} nodes=8" for layout in ["mesh", "star", "line"]}
 LAYOUTS["grid"] = f"{SENSORS} layout=grid nodes=25"
-# The probe's features, and the function that each needs in the core.
-FEATURES = {"overhearing": "fn handle_overheard", "waits": "fn may_power_down"}
 MANIFEST = """
 [workspace]
 [package]
@@ -24,9 +22,6 @@ edition = "2024"
 [[bin]]
 name = "probe-{name}"
 path = "{main}"
-[features]
-overhearing = []
-waits = []
 [dependencies]
 rumormill-core = {{ path = "{tree}/core", default-features = false, features = ["fast"] }}
 rumormill-sim = {{ path = "{tree}/sim" }}
@@ -69,15 +64,13 @@ def build(commit: str) -> Path:
     (package / "Cargo.toml").write_text(MANIFEST.format(name=commit, main=main, tree=tree))
     shutil.copyfile(ROOT / "Cargo.lock", package / "Cargo.lock")
     command = ["cargo", "build", "--quiet", "--release", "--target-dir", str(WORK)]
-    source = "".join(file.read_text() for file in tree.glob("core/src/**/*.rs"))
-    command += [f"--features={feature}" for feature, function in FEATURES.items() if function in source]
     if subprocess.run(command, cwd=package).returncode != 0:
         sys.exit(f"the probe does not build against {commit}")
     return WORK / "release" / f"probe-{commit}"
 
 
 def run(program: Path, settings: str, seeds: int) -> list[Run]:
-    """Returns one run per seed, or none if the core does not support the settings. Exits if the probe fails."""
+    """Returns one run per seed. Exits if the probe fails."""
     command = [str(program), f"seeds={seeds}", *settings.split()]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True)
     if done.returncode != 0:

@@ -1,8 +1,7 @@
 //! Runs one [`Scenario`] in virtual time, and prints a line of JSON for each seed: warm-up, load under a fault, idle
 //! period, heal, catch-up. `../compare.py` lists the scenarios.
 //!
-//! This program must also compile against the core and the simulator of past releases. It prints nothing for a scenario
-//! that the core does not support.
+//! This program must also compile against the core and the simulator of the last release.
 
 mod cluster;
 mod scenario;
@@ -64,12 +63,12 @@ impl<S: Application> Run<S> {
         let cluster = Cluster::<S>::new(scenario, seed);
         let mut run = Self { scenario, cluster, random: seed << 32, pending: Vec::new(), delays_ms: Vec::new() };
         run.cluster.run_for_ms(WARM_UP_MS);
-        run.cluster.messages = 0;
-        run.cluster.bytes = 0;
+        let warm = run.cluster.sent();
         run.load();
-        let (messages, bytes) = (run.cluster.messages, run.cluster.bytes);
+        let loaded = run.cluster.sent();
+        let (messages, bytes) = (loaded.messages - warm.messages, loaded.bytes - warm.bytes);
         run.wait(scenario.idle_ms);
-        let idle = run.cluster.messages - messages;
+        let idle = run.cluster.sent().messages - loaded.messages;
         let catch_up_ms = run.catch_up();
         let now_ms = run.cluster.now_ms();
         run.delays_ms.extend(run.pending.iter().map(|change| now_ms - change.made_ms));
@@ -154,7 +153,7 @@ impl<S: Application> Run<S> {
         let Scenario { nodes, changes, interval_ms, fault, stays_busy, .. } = self.scenario;
         self.cluster.partition(|_| true);
         if fault == Fault::Down {
-            (self.scenario.writers()..nodes).for_each(|at| self.cluster.start(at, 2));
+            (self.scenario.writers()..nodes).for_each(|at| self.cluster.start(at));
         }
         let (mut elapsed_ms, mut writes) = (0, 0);
         for (at, number) in (0..nodes).flat_map(|at| (0..changes).map(move |number| (at, number))) {
@@ -175,9 +174,6 @@ impl<S: Application> Run<S> {
 fn main() -> Result<(), String> {
     let scenario = Scenario::parse(std::env::args().skip(1))?;
     let measure = if scenario.is_fixed { Run::<Board>::measure } else { Run::<Heap>::measure };
-    if scenario.overhears && !cfg!(feature = "overhearing") || scenario.sensors > 0 && !cfg!(feature = "waits") {
-        return Ok(());
-    }
     for seed in 0..scenario.seeds {
         let Measured { messages, bytes, idle, catch_up_ms, delays_ms } = measure(scenario, seed);
         print!(r#"{{"changes":{},"messages":{messages},"bytes":{bytes},"idle":{idle},"#, scenario.changes);

@@ -15,29 +15,28 @@ const WAIT_TIMEOUT_MS: u64 = 1_800_000;
 pub(crate) fn measure<S: Application>(scenario: Scenario, seed: u64) -> Measured {
     let mut cluster = Cluster::<S>::new(scenario, seed);
     let sensors = FIRST_SENSOR..FIRST_SENSOR + scenario.sensors;
-    let write = |cluster: &mut Cluster<S>, at| {
-        let [key, value] = [at as i64, cluster.now_ms() as i64].map(Value::Int);
-        cluster.update(at, Change::Write { key, value });
+    let reading = |at: usize, now_ms: u64| {
+        let [key, value] = [at as i64, now_ms as i64].map(Value::Int);
+        Change::Write { key, value }
     };
     (sensors.end..scenario.nodes).for_each(|at| cluster.crash(at));
     cluster.run_for_ms(WARM_UP_MS);
     let has_outage = scenario.fault != Fault::None;
     if has_outage {
         cluster.partition(|at| at == 0);
-        sensors.clone().for_each(|at| write(&mut cluster, at));
+        sensors.clone().for_each(|at| cluster.update(at, reading(at, cluster.now_ms())));
         cluster.run_for_ms(scenario.idle_ms);
     }
     let mut measured = Measured::default();
     for round in 0..scenario.changes {
         for at in sensors.clone() {
-            cluster.begin_wait(at);
-            write(&mut cluster, at);
+            cluster.update_and_wait(at, reading(at, cluster.now_ms()));
         }
         if has_outage && round == 0 {
             cluster.run_for_ms(scenario.interval_ms);
             cluster.partition(|_| true);
             if scenario.fault == Fault::Down {
-                cluster.start(0, 2);
+                cluster.start(0);
             }
         }
         let (mut waiting, mut waited_ms) = (Vec::from_iter(sensors.clone()), 0);
