@@ -1,8 +1,7 @@
-//! Fleets that fill their flash, with only the calls that version 0.1.8 has. `run` builds and starts this program.
+//! Fleets that fill their flash. `run` builds and starts this program.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
-use std::fs;
 use std::process::ExitCode;
 use std::rc::Rc;
 
@@ -14,6 +13,7 @@ use rumormill_device::{Device, buffer_bytes};
 
 const KEYS_MAX: usize = 1_024;
 const FRAME_BYTES: usize = 255;
+const ROUNDS: usize = 6;
 
 fixed_storage! {
     struct Eight { nodes: 8, rows: 16, keys: KEYS_MAX, text_bytes: 24, id_bytes: 4, rumors: 8, staged_bytes: 64, ..Limits::LEAST }
@@ -145,10 +145,10 @@ impl<S: Application + 'static, const BUFFER: usize> Fleet<S, BUFFER> {
         self.boards[owner].update(self.now, change).map(drop).map_err(|error| format!("key {number}: {error}"))
     }
 
-    /// Writes all keys in each round, and restarts the fleet. Returns its flash.
-    fn write_rounds(case: Case, image: &[u8], keys: usize, rounds: usize) -> Result<Vec<u8>, String> {
+    /// Writes all keys in each round, and restarts the fleet.
+    fn write_rounds(case: Case, image: &[u8], keys: usize) -> Result<(), String> {
         let mut fleet = Self::start(case, image)?;
-        for round in 0..rounds {
+        for round in 0..ROUNDS {
             for key in 0..keys {
                 fleet.update(key, Some(round))?;
                 if key % 64 == 63 {
@@ -157,38 +157,21 @@ impl<S: Application + 'static, const BUFFER: usize> Fleet<S, BUFFER> {
             }
             fleet.converge()?;
         }
-        Ok(Self::start(case, &fleet.image())?.image())
+        Self::start(case, &fleet.image()).map(drop)
     }
 
-    /// Searches for the most keys that stay writable, and saves their number and the flash.
-    fn record(case: Case, blank: &[u8], path: &str) -> Result<usize, String> {
+    /// Searches for the most keys that stay writable.
+    fn most_keys(case: Case, blank: &[u8]) -> usize {
         let mut fitting = 0;
         let mut too_many = case.area_bytes / 16;
-        let mut image = blank.to_vec();
         while fitting + 1 < too_many {
             let keys = (fitting + too_many) / 2;
-            match Self::write_rounds(case, blank, keys, 4) {
-                Ok(written) => {
-                    fitting = keys;
-                    image = written;
-                }
+            match Self::write_rounds(case, blank, keys) {
+                Ok(()) => fitting = keys,
                 Err(_) => too_many = keys,
             }
         }
-
-        image.extend(fitting.to_le_bytes());
-        fs::write(path, image).map_err(|error| error.to_string())?;
-        Ok(fitting)
-    }
-
-    fn replay(case: Case, blank: &[u8], path: &str) -> Result<usize, String> {
-        let recorded = fs::read(path).map_err(|error| error.to_string())?;
-        let (image, keys) = recorded.split_last_chunk().ok_or("the recording is empty")?;
-        let keys = usize::from_le_bytes(*keys);
-
-        Self::write_rounds(case, blank, keys, 6)?;
-        Self::write_rounds(case, image, keys, 6)?;
-        Ok(keys)
+        fitting
     }
 
     /// Adds keys on all boards at the same time until one is refused, and overwrites them. The fleet must then restart,
@@ -226,23 +209,22 @@ impl<S: Application + 'static, const BUFFER: usize> Fleet<S, BUFFER> {
         Ok(keys)
     }
 
-    fn run(case: Case, command: &str, path: &str) -> Result<usize, String> {
+    fn run(case: Case, command: &str) -> Result<usize, String> {
         let blank = vec![0xff; case.boards * case.area_bytes];
         match command {
-            "record" => Self::record(case, &blank, path),
-            "replay" => Self::replay(case, &blank, path),
+            "most" => Ok(Self::most_keys(case, &blank)),
             "fill" => Self::fill(case, &blank),
-            _ => Err("the arguments are `record DIRECTORY`, `replay DIRECTORY` or `fill`".into()),
+            _ => Err("the argument is `most` or `fill`".into()),
         }
     }
 }
 
 fn main() -> ExitCode {
     let command = std::env::args().nth(1).unwrap_or_default();
-    let directory = std::env::args().nth(2).unwrap_or_default();
+    let sizes: &[usize] = if command == "most" { &[8] } else { &[2, 4, 8, 16, 24] };
 
     let mut status = ExitCode::SUCCESS;
-    for boards in [2, 4, 8, 16, 24] {
+    for &boards in sizes {
         let run = match boards {
             ..=8 => Fleet::<Eight, { buffer_bytes(&Eight::LIMITS) }>::run,
             _ => Fleet::<TwentyFour, { buffer_bytes(&TwentyFour::LIMITS) }>::run,
@@ -250,7 +232,7 @@ fn main() -> ExitCode {
         for kib in [4, 8, 16] {
             for values in [Values::Integers, Values::StatusWords, Values::LongStrings] {
                 let name = format!("{boards} boards, {kib} KiB, {values:?}");
-                match run(Case { boards, area_bytes: kib << 10, values }, &command, &format!("{directory}/{name}")) {
+                match run(Case { boards, area_bytes: kib << 10, values }, &command) {
                     Ok(keys) => println!("{name}: {keys} keys"),
                     Err(error) => {
                         println!("{name}: FAILED: {error}");
