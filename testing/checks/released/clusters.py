@@ -25,10 +25,10 @@ exec "$program" "$@"
 """
 
 
-def check_processes(ours, theirs, strategy, workload):
+def check_processes(ours, theirs, strategy, workload, *more):
     """Five released processes are upgraded in turn. The lab asks them meanwhile, and judges."""
     # Blanks part the argument of --bin-for, and the path of the checkout may have some.
-    results = (WORK / "lab" / f"{strategy}-{workload}").relative_to(ROOT)
+    results = (WORK / "lab" / "-".join([strategy, workload, *more])).relative_to(ROOT)
     shutil.rmtree(ROOT / results, ignore_errors=True)
     (ROOT / results).mkdir(parents=True)
     (ROOT / results / "schedule").write_text(FAULTS)
@@ -39,7 +39,7 @@ def check_processes(ours, theirs, strategy, workload):
     run += ["--time-limit", "7", "--schedule", results / "schedule", "--disk", "--results", results / "run"]
     run += ["--recovery", "12", "--seed", "0"]
     # With its interval known, a cluster that does not fall silent is wrong as well.
-    options = ["--strategy", strategy, "--workload", workload]
+    options = ["--strategy", strategy, "--workload", workload, *more]
     run += ["--interval", "460", "--bin", new]
     for name in NODES:
         run += ["--bin-for", " ".join([f"{name}={results}/node", name, *options])]

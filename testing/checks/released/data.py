@@ -31,6 +31,8 @@ PROCESSES = {
 INSTANCES = 66
 EVICTING = ["--forget-after", "60"]
 KEY_NOT_FOUND = 20
+# The key, its value and the element that `change` writes.
+NEW = "after the upgrade"
 # What a new record asks, and the fields of the reply that have to stay. Older records have their own questions.
 QUESTIONS = [
     ({"type": "digest_sync", "remote_digest": "0", "remote_messages": None}, ["local_messages"]),
@@ -199,7 +201,7 @@ def change(nodes, answers):
     reads = [question for question, expected in answers if question["type"] == "kv_read" and "value" in expected]
     for question in reads:
         do(nodes[0], type="kv_delete", key=question["key"])
-    new, of_set, of_counter = "after the upgrade", QUESTIONS[0][0], {"type": "gossip_status"}
+    new, of_set, of_counter = NEW, QUESTIONS[0][0], {"type": "gossip_status"}
     values, counter = nodes[0].ask(of_set)["local_messages"], nodes[0].ask(of_counter)["local_value"]
     do(nodes[0], type="broadcast", message=new)
     do(nodes[0], type="add", delta=1)
