@@ -119,8 +119,7 @@ def hit_rates(program: str) -> bool:
     requests = random.Random(SEED).choices(range(KEYS), cum_weights=weights, k=REQUESTS)
     rates, capacity = [], 0
     for size in (1, 3):
-        # A diskless node that is alone would change its feature level, and so its capacity, during the run.
-        with cluster(program, size, is_durable=size == 1) as nodes:
+        with cluster(program, size, is_durable=False) as nodes:
             rates.append(hit_rate(nodes, requests))
             capacity = int(str(nodes[0].call("DBSIZE")))
         print(f"hit rate of {size} node(s): {rates[-1]:.1f} % with {capacity} keys", flush=True)

@@ -78,8 +78,6 @@ def measure(product: Product, setup: str, shape: str) -> float:
         server = stack.enter_context(run_server(counted, setup == "disk"))
         for _ in range(replicas):
             stack.enter_context(run_server(product, primary=server))
-        # A decimal waits for feature level 2, at which clusters normally run.
-        server.wait_for(("INCRBYFLOAT", "ready", "0.5"), bool)
         client = stack.enter_context(Client(server.port))
         client.call("SCRIPT", "LOAD", LIMITER)
         send(client, prepare + measured, sorted(keys), replicas)

@@ -114,7 +114,6 @@ def run_cluster(product: Product, nodes: int, is_durable: bool) -> Iterator[Serv
         for number in range(2, nodes + 1):
             servers.append(stack.enter_context(run_server(product, is_durable, servers[0], f"n{number}")))
         wait_for_replicas(servers)
-        servers[0].wait_for(("ZADD", "level-2", "1", "a"), lambda reply: reply == 1)
         yield servers[0]
 
 

@@ -16,7 +16,7 @@ import functools
 import random
 import statistics
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import probe
@@ -26,7 +26,6 @@ from servers import RUMORMILL, VALKEY, Product, Server, run_server
 ROOT = Path(__file__).resolve().parents[4]
 KEYS, COMMANDS, ROUNDS, DEPTH = 30_000, 40_000, 5, 64
 BUDGET_MIB = 64
-LEVEL_2 = b"\nrumormill_feature_level 2"
 LARGE_FIELDS = 500_000
 TEXT, BINARY = "x" * 200, random.Random(1).randbytes(1000)
 FIELDS = tuple(word for number in range(10) for word in (f"field{number}", "v" * 20))
@@ -62,17 +61,6 @@ def send(server: Server, requests: list[bytes]) -> None:
                 client.read_reply()
 
 
-@contextlib.contextmanager
-def run_settled(product: Product) -> Iterator[Server]:
-    """A diskless node that is alone postpones feature level 2 for 30 s, unless another node joins it."""
-    with run_server(product) as server:
-        if product.name == RUMORMILL:
-            with run_server(product, primary=server) as peer:
-                server.wait_for(("PING",), lambda _: LEVEL_2 in server.request("GET", "/metrics"))
-            server.request("DELETE", f"/members/{peer.name}")
-        yield server
-
-
 def with_budget(product: Product, mib: int) -> Product:
     options = ("--max-memory", f"{mib}MiB") if product.name == RUMORMILL else ("--maxmemory", f"{mib}mb")
     return dataclasses.replace(product, options=options)
@@ -90,7 +78,7 @@ def cpu_us(server: Server, requests: list[bytes]) -> float:
 
 def speed(products: list[Product]) -> bool:
     for shape, commands in MEASURED.items():
-        with run_settled(products[0]) as node, run_settled(products[1]) as valkey:
+        with run_server(products[0]) as node, run_server(products[1]) as valkey:
             for server in (node, valkey):
                 send(server, for_keys(range(KEYS), SHAPES[shape]))
             for command in commands:
@@ -103,7 +91,7 @@ def speed(products: list[Product]) -> bool:
 
 def fill(product: Product, commands: list[Command]) -> tuple[int, float, float]:
     """Returns the keys that fit, the resident bytes of each, and the resident share of the budget."""
-    with run_settled(with_budget(product, BUDGET_MIB)) as server:
+    with run_server(with_budget(product, BUDGET_MIB)) as server:
         empty_mb, count = server.resident_mb(), 0
         with contextlib.suppress(ErrorReply):
             while True:
@@ -134,7 +122,7 @@ def stalls(products: list[Product]) -> bool:
     for words in (("HSCAN", "large", "0", "COUNT", "10"), ("UNLINK", "large"), ("PEXPIRE", "large", "50")):
         longest = []
         for product in products:
-            with run_settled(product) as server:
+            with run_server(product) as server:
                 send(server, writes)
                 longest.append(probe.during(server, functools.partial(call_and_wait, server, words))["stall_ms"])
         print(f"{words[0]}, {LARGE_FIELDS} fields: stalls of {longest[0]:.1f} and {longest[1]:.1f} ms", flush=True)
