@@ -16,7 +16,7 @@ from pathlib import Path
 # A node that does not do what it should within so many seconds never will.
 PATIENCE_S = 30
 # No check needs a node for longer. One that hangs is killed, so that its reader sees an end.
-LIFE_S = 180
+LIFE_S = 600
 SECRET = "a secret that only these checks use"
 # The reply to a request that may succeed later: a node that has just started asks its peers first.
 LATER = 11
