@@ -33,7 +33,6 @@ pub(super) struct Carried {
     counts: Vec<(EpochId, usize)>,
     entries: Vec<MapEntry>,
     purged: Vec<Dot>,
-    is_level_1: bool,
 }
 
 impl Carried {
@@ -195,8 +194,8 @@ pub(super) struct Holdings {
     /// Operations that only a departed node was known to store. Another node must have them, but the lab cannot see
     /// which.
     handed_over: Vec<usize>,
-    /// Whether each node has switched to feature level 1, as far as messages show.
-    is_level_1: Vec<bool>,
+    /// Whether messages have shown that the nodes have the keyspace, and not the plain map.
+    has_keyspace: bool,
 }
 
 impl Holdings {
@@ -220,7 +219,7 @@ impl Holdings {
             tombstones: vec![Tombstones::default(); settings.seats()],
             died_us: vec![0; settings.seats()],
             handed_over: Vec::new(),
-            is_level_1: vec![false; settings.seats()],
+            has_keyspace: false,
         }
     }
 
@@ -240,7 +239,7 @@ impl Holdings {
     }
 
     /// Records a process start. A process with a disk continues its predecessor's epoch, until a message shows that it
-    /// allows feature level 1.
+    /// has the keyspace.
     pub(super) fn start(&mut self, node: usize) {
         self.incarnation[node] = None;
 
@@ -302,12 +301,6 @@ impl Holdings {
 
     /// Records that a node received a message's contents.
     pub(super) fn note_received(&mut self, to: usize, carried: &Carried, now: Micros) {
-        // A node at level 1 drops messages of level 0, and a message of level 1 makes its receiver switch.
-        if self.is_level_1[to] && !carried.is_level_1 {
-            return;
-        }
-        self.is_level_1[to] = carried.is_level_1;
-
         let knows = &mut self.knows[to];
         for (epoch, range) in &carried.ranges {
             let progress = knows.entry(*epoch).or_default();
@@ -345,8 +338,8 @@ impl Holdings {
 
     /// Records that a node sent a message, and returns its contents.
     pub(super) fn note_sent(&mut self, from: usize, mut seen: Observed) -> Carried {
-        self.is_level_1[from] = seen.is_level_1;
-        if self.continues_epoch[from] && (seen.is_level_1 || seen.announces_level) {
+        self.has_keyspace |= seen.has_keyspace;
+        if self.continues_epoch[from] && seen.has_keyspace {
             self.begin_epoch(from);
         }
         if let Some(incarnation) = seen.incarnation {
@@ -364,8 +357,8 @@ impl Holdings {
             tracked.sent = true;
         }
 
-        let Observed { values, entries, purged, is_level_1, .. } = seen;
-        let mut carried = Carried { values, entries, purged, is_level_1, ..Carried::default() };
+        let Observed { values, entries, purged, .. } = seen;
+        let mut carried = Carried { values, entries, purged, ..Carried::default() };
         self.note_writes(from, &carried);
 
         let Some(epoch) = self.epoch[from] else { return carried };
@@ -566,7 +559,6 @@ impl Holdings {
     fn forget_all(&mut self, node: usize, now: Micros) -> Death {
         self.epoch[node] = None;
         self.continues_epoch[node] = false;
-        self.is_level_1[node] = false;
         self.tombstones[node] = Tombstones::default();
 
         let death = self.forget(node, now, |_| false, |progress| *progress = ProgressLog::default());
@@ -629,9 +621,8 @@ impl Holdings {
                 let progress = self.knows[*node].get(&deletion.epoch);
                 progress.is_some_and(|progress| epoch.acknowledged_to(progress.latest()) > deletion.place)
             };
-            let has_only_skip = |node: usize| {
-                self.is_level_1[node] && self.tombstones[node].has_missed(deletion.key, deletion.stamp_us)
-            };
+            let has_only_skip =
+                |node: usize| self.has_keyspace && self.tombstones[node].has_missed(deletion.key, deletion.stamp_us);
 
             // If no node covers the deletion, `lose_changes` has reported it.
             let mut covering = (0..self.knows.len()).filter(covers).peekable();
@@ -743,7 +734,7 @@ mod tests {
     /// Two nodes with disks. n0 writes k5, deletes it and writes k6, and n1 receives its messages.
     struct Pair {
         holdings: Holdings,
-        /// The field `inc` of the messages, which has the feature level.
+        /// The field `inc` of the messages, which shows the protocol.
         inc: &'static str,
     }
 
@@ -760,8 +751,8 @@ mod tests {
             pair
         }
 
-        fn at_level_1() -> Self {
-            Self::new("[7, 1, 0]")
+        fn with_keyspace() -> Self {
+            Self::new("[7, 2, 0]")
         }
 
         fn acknowledge(&mut self, index: usize, call: Call, stamp_us: u64) {
@@ -797,7 +788,7 @@ mod tests {
 
     #[test]
     fn a_deletion_dies_with_its_last_holder_if_the_others_have_the_value_and_only_a_skip() {
-        let mut pair = Pair::at_level_1();
+        let mut pair = Pair::with_keyspace();
         pair.deliver(VALUE, 1);
         pair.deliver(TOMBSTONE, 10);
 
@@ -809,7 +800,7 @@ mod tests {
 
     #[test]
     fn a_tombstone_that_follows_its_skip_is_ignored() {
-        let mut pair = Pair::at_level_1();
+        let mut pair = Pair::with_keyspace();
         pair.deliver(VALUE, 1);
 
         pair.deliver(SKIP, 5);
@@ -820,7 +811,7 @@ mod tests {
 
     #[test]
     fn a_tombstone_that_was_delivered_but_not_stored_does_not_count() {
-        let mut pair = Pair::at_level_1();
+        let mut pair = Pair::with_keyspace();
         pair.deliver(VALUE, 1);
         pair.deliver(TOMBSTONE, 10);
 
@@ -832,7 +823,7 @@ mod tests {
 
     #[test]
     fn a_saved_tombstone_survives_its_author() {
-        let mut pair = Pair::at_level_1();
+        let mut pair = Pair::with_keyspace();
         pair.deliver(VALUE, 1);
         pair.deliver(TOMBSTONE, 10);
 
@@ -844,8 +835,8 @@ mod tests {
 
     #[test]
     fn a_skip_is_enough_for_a_node_without_the_value() {
-        let never_had_it = Pair::at_level_1();
-        let mut has_lost_it = Pair::at_level_1();
+        let never_had_it = Pair::with_keyspace();
+        let mut has_lost_it = Pair::with_keyspace();
         has_lost_it.deliver(VALUE, 1);
         has_lost_it.holdings.lose(1, 2 * SECOND);
 
@@ -854,7 +845,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skip_excuses_no_deletion_at_level_0() {
+    fn a_skip_excuses_no_deletion_in_the_plain_map() {
         let mut pair = Pair::new("7");
         pair.deliver(VALUE, 1);
 

@@ -1,6 +1,6 @@
 //! Tracks which nodes may still store the value of a deleted key, although their version vector covers the deletion.
 //!
-//! A node that has missed a purged tombstone receives only a skip for its dot. From feature level 1 on, it then asks
+//! A node that has missed a purged tombstone receives only a skip for its dot. With the keyspace, it then asks
 //! the others which of its values are dead. Until they have answered, it does not know of the deletion, which is
 //! therefore lost if they all die. The lab cannot see when such a resync pass ends, so only the tombstone itself, or the
 //! loss of the node's state, clears a value here.

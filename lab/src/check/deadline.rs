@@ -140,7 +140,7 @@ impl Deadline {
         }
 
         if !trace.journeys.deletion_probes.is_empty() {
-            deadline.until_us += higher_level_us(settings);
+            deadline.until_us += keyspace_allowance_us(settings);
         }
         deadline
     }
@@ -169,15 +169,15 @@ impl Deadline {
     }
 }
 
-/// The time between two check-ins of a node at feature level 1 or 2.
+/// The time between two check-ins of a node with the keyspace.
 fn check_in_period_us(settings: &Settings) -> Micros {
     (settings.nodes as Micros * SECOND / 5).max(SECOND)
 }
 
-/// The time that feature levels 1 and 2 add to every bound. The members agree again after a switch or a resync pass.
+/// The time thwith the keyspace add to every bound. The members agree again after a switch or a resync pass.
 /// Then they purge, which may take a check-in that was already running and two more. Each can be followed by an inquiry,
 /// which asks one member after the other.
-fn higher_level_us(settings: &Settings) -> Micros {
+fn keyspace_allowance_us(settings: &Settings) -> Micros {
     let inquiry_us = settings.nodes as Micros * 2 * settings.latency_us.saturating_sub(DELAY_US);
     scaled(NO_FAULT_BOUND_US, settings) + 3 * (check_in_period_us(settings) + inquiry_us)
 }
@@ -188,8 +188,8 @@ pub fn recovery_us(settings: &Settings) -> Micros {
 }
 
 /// The default recovery time at feature levels 1 and 2.
-pub(crate) fn higher_level_recovery_us(settings: &Settings) -> Micros {
-    recovery_for(longest_bound_us(settings) + higher_level_us(settings))
+pub(crate) fn keyspace_recovery_us(settings: &Settings) -> Micros {
+    recovery_for(longest_bound_us(settings) + keyspace_allowance_us(settings))
 }
 
 /// A recovery time whose deadline is no estimate, and comes after the end of the present recovery time. `None` if the

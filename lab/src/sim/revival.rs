@@ -6,7 +6,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Node};
 
 /// Compares a node that has just recovered from its disk with the crashed one, and describes each violation.
-pub(super) fn violations(dead: &Node<Heap>, recovered: &Member<Heap>, feature_level: u8) -> Vec<String> {
+pub(super) fn violations(dead: &Node<Heap>, recovered: &Member<Heap>, has_keyspace: bool) -> Vec<String> {
     let Some(dead) = dead.member() else { return Vec::new() };
     let mut broken = Vec::new();
     if recovered.incarnation() <= dead.incarnation() && dead.is_incarnation_saved() {
@@ -29,8 +29,8 @@ pub(super) fn violations(dead: &Node<Heap>, recovered: &Member<Heap>, feature_le
     if frontier < row.frontier {
         broken.push(format!("it made {} changes, and its disk has {frontier}", row.frontier));
     }
-    // A node that allows feature level 1 starts a new epoch on every start, even before the switch.
-    if feature_level == 0 && frontier > 0 && after.own_row() != Some(kept) {
+    // With the keyspace, every start begins a new epoch.
+    if !has_keyspace && frontier > 0 && after.own_row() != Some(kept) {
         broken.push("it writes in a different epoch".to_owned());
     }
 

@@ -1,5 +1,5 @@
-//! Short-lived keys with a member that stays down or starts from an old disk. The checkers report the faults of feature
-//! level 0, and find none at level 1.
+//! Short-lived keys with a member that stays down or starts from an old disk. The checkers report the faults of the
+//! plain map, and find none with the keyspace.
 
 use rumormill_core::storage::Limits;
 use rumormill_core::{Config, Strategy};
@@ -11,9 +11,11 @@ use rumormill_lab::sim::{self, Program};
 
 const MEMBER_DOWN: &str = include_str!("../../examples/member-down.schedule");
 const OLD_DISK: &str = include_str!("../../examples/old-disk.schedule");
+const PLAIN_MAP: bool = false;
+const KEYSPACE: bool = true;
 
 /// Returns the findings that make the run invalid or unknown, each with the name of its checker.
-fn findings(schedule: &str, keys: usize, feature_level: u8, strategy: Strategy) -> String {
+fn findings(schedule: &str, keys: usize, has_keyspace: bool, strategy: Strategy) -> String {
     let settings = Settings {
         workload: Workload::Churn,
         nodes: 3,
@@ -30,7 +32,7 @@ fn findings(schedule: &str, keys: usize, feature_level: u8, strategy: Strategy) 
     let config = Config { workload: Some(settings.workload.of_node()), strategy, ..Config::default() };
     let limits = Some(Limits { keys, ..sim::limits_for(&settings) });
 
-    let done = sim::run(settings, &Program { config, limits, feature_level, ..Program::default() }).unwrap();
+    let done = sim::run(settings, &Program { config, limits, has_keyspace, ..Program::default() }).unwrap();
 
     let findings = judge::judge(&done.settings, &done.history, &done.trace).findings;
     let failed = findings.iter().filter(|finding| finding.validity != Validity::Valid);
@@ -38,19 +40,19 @@ fn findings(schedule: &str, keys: usize, feature_level: u8, strategy: Strategy) 
 }
 
 #[test]
-fn down_member_fills_the_store_only_at_level_0() {
+fn down_member_fills_the_store_only_in_the_plain_map() {
     for strategy in Strategy::ALL {
-        let at_level_0 = findings(MEMBER_DOWN, 128, 0, strategy);
-        assert!(at_level_0.contains("capacity: A full store rejected"), "{strategy:?}: {at_level_0}");
-        assert_eq!(findings(MEMBER_DOWN, 128, 1, strategy), "", "{strategy:?}");
+        let plain = findings(MEMBER_DOWN, 128, PLAIN_MAP, strategy);
+        assert!(plain.contains("capacity: A full store rejected"), "{strategy:?}: {plain}");
+        assert_eq!(findings(MEMBER_DOWN, 128, KEYSPACE, strategy), "", "{strategy:?}");
     }
 }
 
 #[test]
-fn old_disk_loses_changes_only_at_level_0() {
+fn old_disk_loses_changes_only_in_the_plain_map() {
     for strategy in Strategy::ALL {
-        let at_level_0 = findings(OLD_DISK, 1_024, 0, strategy);
-        assert!(at_level_0.contains("lww: The latest write did not win"), "{strategy:?}: {at_level_0}");
-        assert_eq!(findings(OLD_DISK, 1_024, 1, strategy), "", "{strategy:?}");
+        let plain = findings(OLD_DISK, 1_024, PLAIN_MAP, strategy);
+        assert!(plain.contains("lww: The latest write did not win"), "{strategy:?}: {plain}");
+        assert_eq!(findings(OLD_DISK, 1_024, KEYSPACE, strategy), "", "{strategy:?}");
     }
 }

@@ -134,7 +134,7 @@ fn learned_deletion_of_an_own_write_may_be_undurable() {
 fn a_request_to_a_dead_node_does_not_make_a_peers_copy_durable() {
     let events = r#"rumormill-lab events, version 1
 options --workload g-set --node-count 2 --time-limit 0.2 --latency 50 --network precise --disk=50 --seed SEED
-program {"args":["--strategy","relay","--gossip-interval-ms","20","--feature-level","1"]}
+program {"args":["--strategy","relay","--gossip-interval-ms","20","--feature-level","2"]}
 0 kill n0
 0 c1 n1 add 7
 0 c0 n0 add 7
@@ -156,10 +156,10 @@ program {"args":["--strategy","relay","--gossip-interval-ms","20","--feature-lev
 
 /// The first write of each of `n0`'s processes has the sequence number 1, and `n1` receives only the second one.
 #[test]
-fn a_restart_before_the_switch_to_level_1_begins_a_new_epoch() {
+fn a_restart_with_the_keyspace_begins_a_new_epoch() {
     let events = r#"rumormill-lab events, version 1
 options --workload kv --node-count 2 --time-limit 2 --latency 50 --network precise --disk=1 --keep-dead --seed 1
-program {"args":["--strategy","relay","--gossip-interval-ms","20","--feature-level","1"]}
+program {"args":["--strategy","relay","--gossip-interval-ms","20","--feature-level","2"]}
 0 isolate n0
 0 c0 n0 write k1 1
 0.5 kill n0

@@ -419,10 +419,10 @@ fn is_documented_limit(live_keys: usize, feature_level: u8) -> bool {
 
 #[test]
 #[ignore = "slow; the gate runs it"]
-fn full_stores_are_a_documented_limit_only_with_tombstones_at_level_0() {
+fn full_stores_are_a_documented_limit_only_with_tombstones_in_the_plain_map() {
     assert!(is_documented_limit(2, 0));
     assert!(!is_documented_limit(100, 0), "no key is deleted");
-    assert!(!is_documented_limit(12, 1), "the live keys do not fit");
+    assert!(!is_documented_limit(12, 2), "the live keys do not fit");
 }
 
 #[test]
@@ -440,6 +440,14 @@ fn simulated_nodes_keep_tombstones_unless_that_is_disabled() {
 
     assert_eq!(purges(""), 0);
     assert!(purges(" --without kept-tombstones") > 0);
+}
+
+#[test]
+fn a_simulation_with_both_protocols_is_refused() {
+    let (status, _, err) = crate::cli::lab(&["sim", "--node-for", "n1=--feature-level 2"]);
+
+    assert_eq!(status, Some(2));
+    assert!(err.contains("--node-for cannot change --feature-level"), "{err}");
 }
 
 /// The staging buffer must hold the evictions that one message causes.
@@ -464,7 +472,7 @@ fn small_store_with_a_disk_evicts_with_every_seed() {
         let (_, judgement) = run_with(churn, |program| {
             program.config.strategy = rumormill_core::Strategy::Relay;
             program.config.gossip_interval_ms = Some(900);
-            program.feature_level = 2;
+            program.has_keyspace = true;
             program.limits = Some(limits);
         });
         assert!(!wrong(&judgement).contains(&"capacity"), "seed {seed}: {:#?}", judgement.findings);
@@ -606,11 +614,11 @@ fn a_deletion_may_die_with_the_last_node_that_knows_of_it() {
     // In each run, a node confirms a deletion and crashes before it has saved it. It then receives a skip for the purged
     // tombstone, and the others stay dead before its resync pass has ended. In the second run, a peer's copy of the
     // tombstone arrives after the skip, and in the third during a suspension. `bench/holdings.rs` tests the near misses.
-    for (feature_level, seed) in [(1, 457_306_732), (2, 1_410), (2, 457_307_873)] {
+    for seed in [457_306_732, 1_410, 457_307_873] {
         assert_command_is_valid(&format!(
             "-w churn --node-count 3 --rate 5 --time-limit 60 --network precise --latency 400 --latency-dist uniform \
              --form compact --nemesis kill,pause --nemesis-interval 2 --at-once 2 --disk=10 --keep-dead \
-             --recovery 1200 --seed {seed} -- --gossip-interval-ms 100 --feature-level {feature_level}"
+             --recovery 1200 --without kept-tombstones --seed {seed} -- --gossip-interval-ms 100 --feature-level 2"
         ));
     }
 }
