@@ -44,6 +44,11 @@ impl HybridClock {
         self.wall_us = wall_us;
     }
 
+    /// The wall clock that was set last.
+    pub(crate) const fn wall_us(&self) -> Option<u64> {
+        self.wall_us
+    }
+
     /// The largest timestamp that this clock has issued or accepted.
     #[must_use]
     pub fn last(&self) -> u64 {

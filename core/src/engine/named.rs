@@ -2,35 +2,41 @@
 //!
 //! - Each key has a single writer, so its last write is correct whatever the clocks say.
 //! - A deletion has the timestamp of the write that it saw, so a concurrent addition wins.
-//! - With the keyspace a reset writes an offset for each part instead of deleting it. A concurrent addition then
-//!   survives without bringing back what its writer had counted before.
+//! - A reset writes an offset for a part that its writer may still add to, instead of deleting it. A concurrent
+//!   addition then survives without bringing back what its writer had counted before. A part whose offset covers its
+//!   last write is *spent*. The keyspace hides and frees such a pair, and the plain map deletes it
+//!   (`reclaim/spent.rs`).
+//! - An offset would be wrong for a key that starts from 0 again. In the plain map, only a part whose key has a
+//!   generation gets one, because its writer never reuses that key. The parts of boards have none.
 
 use super::Engine;
 use crate::causality::RowRefused;
-use crate::id::Value;
-use crate::replicated::{Accepted, Bound, Change, KeyText, Known, LwwMap, Named, Product, WriteError, counterpart};
+use crate::id::{Value, json_len};
+use crate::replicated::{
+    Accepted, Bound, Change, KeyText, Known, LwwMap, Named, Product, WriteError, counterpart, has_generation,
+};
 use crate::time::Instant;
 
 /// The generation of a key whose writer needs only one in each epoch.
 pub(super) const NO_GENERATION: u64 = 0;
 
-/// How a write is cancelled.
+/// Who has made a write that is to be cancelled.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Removal {
-    Tombstone,
-    /// By an offset if the write is a counter's part and the store has space, otherwise by a tombstone.
-    PreferOffset,
+enum Writer {
+    /// This node in its present epoch, so that no addition can be concurrent.
+    ThisNode,
+    Other,
 }
 
 /// A copy of an entry of a counter or set.
-struct EntryCopy {
-    key: KeyText,
+pub(super) struct EntryCopy {
+    pub(super) key: KeyText,
     value: i64,
     stamp_us: u64,
 }
 
 impl EntryCopy {
-    fn of((key, value, stamp_us): (Value<'_>, Option<Value<'_>>, u64)) -> Option<Self> {
+    pub(super) fn of((key, value, stamp_us): (Value<'_>, Option<Value<'_>>, u64)) -> Option<Self> {
         let Value::Text(key) = key else { return None };
         Some(Self { key: key.try_into().ok()?, value: integer(value?), stamp_us })
     }
@@ -40,8 +46,21 @@ fn integer(value: Value<'_>) -> i64 {
     if let Value::Int(int) = value { int } else { 0 }
 }
 
+/// The value and the timestamp of a key's latest change.
+type Version<'a> = (Option<Value<'a>>, u64);
+
+/// What a part adds to its counter.
+fn net(part: Option<Version<'_>>, offset: Option<Version<'_>>) -> i128 {
+    let Some((Some(total), part_us)) = part else { return 0 };
+    match offset {
+        Some((_, offset_us)) if offset_us >= part_us => 0,
+        Some((Some(offset), _)) => i128::from(integer(total)) - i128::from(integer(offset)),
+        Some((None, _)) | None => integer(total).into(),
+    }
+}
+
 impl<S: Product> Engine<S> {
-    /// Adds to this node's part of a counter. Also returns how much of that part still waits for the disk.
+    /// Adds to this node's part of a counter. Also returns how much the staged changes will add to the counter.
     pub(crate) fn add_to_counter(
         &mut self,
         name: &str,
@@ -58,36 +77,82 @@ impl<S: Product> Engine<S> {
             }
             self.open_keyspace_part(name, now)?
         } else {
-            self.own_key(&Named::Counter(name), NO_GENERATION)?
+            self.open_plain_part(name)?
         };
 
         // Adding 0 only creates a counter that does not exist yet.
-        if delta == 0 && self.counter(name).is_some() {
-            let key = Value::Text(&key);
-            return Ok((None, self.staged_share(key, self.replica.counted(key))));
-        }
-        self.add_to_part(&key, delta, now)
+        let is_redundant = delta == 0 && self.counter(name).is_some() && !self.replica.may_have_staged_reset(name);
+        let accepted = if is_redundant { None } else { self.add_to_part(&key, delta, now)? };
+        Ok((accepted, self.staged_share(name)))
     }
 
     /// Adds to the counter part with this key.
-    pub(super) fn add_to_part(
-        &mut self,
-        key: &str,
-        delta: i64,
-        now: Instant,
-    ) -> Result<(Option<Accepted>, i128), WriteError> {
+    pub(super) fn add_to_part(&mut self, key: &str, delta: i64, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let key = Value::Text(key);
-        let total = self.replica.counted(key).checked_add(delta).ok_or(WriteError::Overflow)?;
+        let counted = self.replica.latest_with_staged(key).and_then(|(value, _)| value).map_or(0, integer);
+        let total = counted.checked_add(delta).ok_or(WriteError::Overflow)?;
 
-        let accepted = self.change(&Change::Write { key, value: Value::Int(total) }, now)?;
-        self.replica.note_counted(key, Some(total));
-        Ok((accepted, self.staged_share(key, total)))
+        self.change(&Change::Write { key, value: Value::Int(total) }, now)
     }
 
-    /// How much of a counter part's `total` is not in the store yet.
-    fn staged_share(&self, key: Value<'_>, total: i64) -> i128 {
-        let stored = self.replica.store.map.get(key).map_or(0, |(part, _)| integer(part));
-        i128::from(total) - i128::from(stored)
+    /// How much the staged changes will add to a counter. O(staged parts), or O(parts) while a reset is staged.
+    fn staged_share(&self, name: &str) -> i128 {
+        if self.replica.staged() == 0 {
+            return 0;
+        }
+
+        let replica = &self.replica;
+        let map = &replica.store.map;
+        let named = Named::Counter(name);
+        let stored = |key: Value<'_>| map.slot(map.find(key)?).map(|(_, value, stamp_us)| (value, stamp_us));
+        let share = |key: Value<'_>| {
+            let Some(offset) = counterpart(key) else { return 0 };
+            let offset = Value::Text(&offset);
+            net(replica.latest_with_staged(key), replica.latest_with_staged(offset)) - net(stored(key), stored(offset))
+        };
+
+        let first = replica.next_staged_write(&named, None);
+        let places = || core::iter::successors(first, |at| replica.next_staged_write(&named, Some(*at)));
+        let staged_keys = || places().filter_map(|at| Some(replica.staged_write(at)?.0));
+        let of_staged_parts: i128 = staged_keys().map(share).sum();
+        if !replica.may_have_staged_reset(name) {
+            return of_staged_parts;
+        }
+
+        let stored_keys = map.named(named).filter_map(|at| Some(map.slot(at)?.0));
+        let other_keys = stored_keys.filter(|key| staged_keys().all(|staged| staged != *key));
+        of_staged_parts + other_keys.map(share).sum::<i128>()
+    }
+
+    /// The key of the part that this node adds to in the plain map.
+    fn open_plain_part(&mut self, name: &str) -> Result<KeyText, WriteError> {
+        let named = Named::Counter(name);
+        if !S::ADJUSTABLE {
+            return self.own_key(&named, NO_GENERATION);
+        }
+
+        let map = &self.replica.store.map;
+        let me = self.replica.causality.members.id(self.me());
+        let open = map.open_part(name, me).filter(|at| self.is_in_own_row(*at));
+        let is_kept = |part: &EntryCopy| {
+            let key = Value::Text(&part.key);
+            has_generation(key) && self.replica.latest_with_staged(key).is_some_and(|(value, _)| value.is_some())
+        };
+        if let Some(part) = open.and_then(|at| EntryCopy::of(map.slot(at)?)).filter(is_kept) {
+            return Ok(part.key);
+        }
+
+        // The key has the incarnation, because an epoch can outlast the process that counts the generations. If the
+        // string limit is as low as on a board, the key is too long, and the part is like that of a board.
+        let key = named.key(me, self.gossip.incarnation(), map.part_generation() + 1);
+        match key.filter(|key| json_len(key) <= map.text_bytes()) {
+            Some(key) => Ok(key),
+            None => self.own_key(&named, NO_GENERATION),
+        }
+    }
+
+    pub(super) fn is_in_own_row(&self, at: u32) -> bool {
+        self.replica.store.map.dot(at).is_some_and(|dot| Some(dot.row) == self.replica.own_row())
     }
 
     /// The key of the part that this node adds to with the keyspace.
@@ -122,8 +187,7 @@ impl<S: Product> Engine<S> {
     fn total_without_ttl(&self, name: &str) -> Option<i128> {
         let map = &self.replica.store.map;
         let value = |at| map.shown(at).map_or(0, |(_, value, _)| i128::from(integer(value)));
-        let has_offsets = self.uses_keyspace();
-        let offset = |at| if has_offsets { map.counterpart(at).map_or(0, value) } else { 0 };
+        let offset = |at| map.counterpart(at).map_or(0, value);
         let net = |at| value(at) - offset(at);
 
         match map.total(name) {
@@ -149,7 +213,7 @@ impl<S: Product> Engine<S> {
         let newest_us = ended.max().unwrap_or(0);
         let is_replaced = |engine: &Self, at| engine.stamp_in_ended_epoch(at).is_some_and(|at_us| at_us < newest_us);
 
-        match self.remove_stored(&named, Removal::Tombstone, now, is_replaced) {
+        match self.remove_stored(&named, now, is_replaced) {
             Ok(Some(last_removal)) => Ok(Some(last_removal)),
             // The element was added even if an old entry could not be removed.
             Ok(None) | Err(_) => Ok(accepted),
@@ -190,28 +254,15 @@ impl<S: Product> Engine<S> {
     /// Removes a counter, a set or an element as this node sees it, including this node's writes that still wait for
     /// the disk. Returns the last change; `None` if there was nothing to remove.
     pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
-        // The cursor is taken first, because the removals below are staged too.
-        let mut staged = self.replica.staged_cursor();
-        let removal = if self.uses_keyspace() { Removal::PreferOffset } else { Removal::Tombstone };
         let every_slot = |_: &Self, _| true;
-        let mut last = self.remove_stored(named, removal, now, every_slot)?;
+        let mut last = self.remove_stored(named, now, every_slot)?;
 
-        let mut pending: Option<EntryCopy> = None;
-        // Bounded by the changes that were staged before this call.
-        loop {
-            let writes = core::iter::from_fn(|| self.replica.next_staged_key(&mut staged));
-            let next = writes.filter(|(key, ..)| named.matches(*key)).find_map(EntryCopy::of);
-
-            // Of consecutive writes of one key only the last matters.
-            let is_last_write = |seen: &EntryCopy| next.as_ref().is_none_or(|next| next.key != seen.key);
-            if let Some(seen) = pending.filter(is_last_write) {
-                let accepted = self.remove_seen(&seen, removal, now)?;
+        let mut next = self.replica.next_staged_write(named, None);
+        while let Some(at) = next {
+            next = self.replica.next_staged_write(named, Some(at));
+            if let Some(seen) = self.replica.staged_write(at).and_then(EntryCopy::of) {
+                let accepted = self.remove_seen(&seen, Writer::ThisNode, now)?;
                 last = accepted.or(last);
-            }
-
-            pending = next;
-            if pending.is_none() {
-                break;
             }
         }
 
@@ -219,6 +270,8 @@ impl<S: Product> Engine<S> {
         if let Named::Counter(name) = named {
             let accepted = self.end_keyspace_windows(name, now)?;
             last = accepted.or(last);
+            // The scan deletes the parts that are spent now.
+            self.schedule_expiry_scan(now);
         }
         Ok(last)
     }
@@ -227,7 +280,6 @@ impl<S: Product> Engine<S> {
     fn remove_stored(
         &mut self,
         named: &Named<'_>,
-        removal: Removal,
         now: Instant,
         is_chosen: impl Fn(&Self, u32) -> bool,
     ) -> Result<Option<Accepted>, WriteError> {
@@ -240,7 +292,8 @@ impl<S: Product> Engine<S> {
                 && is_chosen(self, at)
                 && let Some(seen) = EntryCopy::of(slot)
             {
-                let accepted = self.remove_seen(&seen, removal, now)?;
+                let writer = if self.is_in_own_row(at) { Writer::ThisNode } else { Writer::Other };
+                let accepted = self.remove_seen(&seen, writer, now)?;
                 last = accepted.or(last);
             }
         }
@@ -248,18 +301,14 @@ impl<S: Product> Engine<S> {
     }
 
     /// Cancels one write, and no later write of its key.
-    fn remove_seen(
-        &mut self,
-        seen: &EntryCopy,
-        removal: Removal,
-        now: Instant,
-    ) -> Result<Option<Accepted>, WriteError> {
+    fn remove_seen(&mut self, seen: &EntryCopy, writer: Writer, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let key = Value::Text(&seen.key);
-        if S::ADJUSTABLE
-            && removal == Removal::PreferOffset
-            && let Some(offset) = counterpart(key)
-        {
-            let entry = LwwMap::<S>::write(Value::Text(&offset), Value::Int(seen.value), seen.stamp_us);
+        let Some(offset) = counterpart(key).filter(|_| S::ADJUSTABLE) else { return self.delete_seen(seen, now) };
+        let offset = Value::Text(&offset);
+
+        let needs_offset = self.uses_keyspace() || (writer == Writer::Other && has_generation(key));
+        if needs_offset {
+            let entry = LwwMap::<S>::write(offset, Value::Int(seen.value), seen.stamp_us);
             match self.change(&Change::Entry(entry), now) {
                 // A tombstone needs no additional space.
                 Err(WriteError::Full(Bound::Keys(_) | Bound::StoreText(_))) => {}
@@ -267,9 +316,15 @@ impl<S: Product> Engine<S> {
             }
         }
 
-        let accepted = self.change(&Change::Entry(LwwMap::<S>::delete(key, seen.stamp_us)), now)?;
-        self.replica.note_counted(key, None);
+        let accepted = self.delete_seen(seen, now)?;
+        // A staged deletion has not advanced the generation yet, and the next addition must not reuse the key.
+        self.replica.store.map.advance_part_generation();
         Ok(accepted)
+    }
+
+    /// Deletes a key with the timestamp of the write that was seen.
+    pub(super) fn delete_seen(&mut self, seen: &EntryCopy, now: Instant) -> Result<Option<Accepted>, WriteError> {
+        self.change(&Change::Entry(LwwMap::<S>::delete(Value::Text(&seen.key), seen.stamp_us)), now)
     }
 
     /// The key that this node writes in its present epoch.

@@ -169,7 +169,8 @@ impl<S: Product> Gossip<S> {
         let map = &replica.store.map;
         let (round, reached) = self.shared.gc.as_deref()?.progress();
         // The keyspace does not use these rounds.
-        let is_needed = !map.uses_keyspace() && (map.tombstones() > 0 || map.watermark().stamp_us > 0);
+        let is_needed =
+            !map.uses_keyspace() && (map.tombstones() > 0 || map.watermark().stamp_us > 0 || map.has_offsets());
         is_needed.then_some((round, reached))
     }
 

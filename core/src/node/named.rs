@@ -28,9 +28,9 @@ impl<S: Application> Member<S> {
         self.engine.counter(name)
     }
 
-    /// Resets a counter. Additions that are concurrent with the reset survive. With the plain map, such an addition
-    /// also restores everything that the same node added before the reset. Returns the dot of the last change, or
-    /// `None` if there was nothing to delete.
+    /// Resets a counter. Additions that are concurrent with the reset survive alone. If the reset or such an addition
+    /// is made on fixed storage, or in a full store, the addition also restores what its node had added before. Returns
+    /// the dot of the last change, or `None` if there was nothing to delete.
     ///
     /// # Errors
     /// As [`Member::update`]. The counter may be partly deleted.
@@ -76,8 +76,8 @@ impl<S: Application> Member<S> {
     /// an ordinary key.
     ///
     /// With the keyspace the TTL is a deadline on all nodes, and survives restarts. With the plain map each node counts
-    /// from the moment it received the write or restarted; the key lasts up to half a second longer, or 2 to 6 seconds
-    /// if its writer is down.
+    /// from the moment it received the write, and a restarted node subtracts the age that two wall clocks prove; the
+    /// key lasts up to half a second longer, or 2 to 6 seconds if its writer is down.
     ///
     /// # Errors
     /// As [`Member::update`].

@@ -47,7 +47,7 @@ pub use membership::{Membership, Status, evicted_incarnation, eviction_number};
 pub use product::Product;
 pub use replica::{Accepted, Outcome, Replica};
 pub use reserved::{Expiring, NAMES_BYTES_MAX, ReservedKey};
-pub(crate) use reserved::{KeyText, Named, counterpart, is_reserved};
+pub(crate) use reserved::{KeyText, Named, counterpart, has_generation, is_reserved, writer_node};
 pub use set::BroadcastSet;
 pub use staged::{Committed, Mark, Waiting};
 pub use store::{Cursor, Store};

@@ -10,7 +10,7 @@
 //! | an element of a set | `¦s` set `¦` element `¦` writer | 1 |
 //! | a key that expires | the key itself | `¦x30s` and the text, or `¦x30i` and the integer; `¦x250ms…` in milliseconds |
 //!
-//! A writer is a row name, such as `n1@7`. With the keyspace, a counter's writer may end in `¦` and a number. Each key
+//! A writer is a row name, such as `n1@7`. A counter's writer may end in `¦` and a number, its generation. Each key
 //! has a single writer, so its last write is correct regardless of clocks. This module only defines the format; the
 //! engine writes and deletes the keys.
 
@@ -80,8 +80,7 @@ pub enum ReservedKey<'a> {
     },
     /// A reserved key that this version does not know.
     Unknown,
-    /// What a reset has subtracted from the [`ReservedKey::Counter`] with the same name and writer. Only the
-    /// keyspace has it.
+    /// What a reset has subtracted from the [`ReservedKey::Counter`] with the same name and writer.
     CounterOffset {
         /// The name of the counter.
         name: &'a str,
@@ -114,6 +113,11 @@ impl<'a> ReservedKey<'a> {
 /// The id of the node in the writer of a reserved key.
 pub(crate) fn writer_node(writer: &str) -> &str {
     writer.rsplit_once('@').map_or(writer, |(node, _)| node)
+}
+
+/// Whether a key is that of a counter part whose writer ends in a generation.
+pub(crate) fn has_generation(key: Value<'_>) -> bool {
+    matches!(ReservedKey::of(key), Some(ReservedKey::Counter { writer, .. }) if writer.contains(MARK))
 }
 
 /// The key of a counter part's offset, or of an offset's part. `None` for all other keys.

@@ -77,9 +77,11 @@ impl<S: Storage> LwwMap<S> {
     /// The next visible slot after `after` that belongs to a counter, set or element. The caller may delete the entry
     /// in a slot once it has the next one. O(log keys) on the heap, O(keys) on fixed storage.
     pub(crate) fn next_named(&self, named: &Named<'_>, after: Option<u32>) -> Option<u32> {
+        // The keyspace hides spent parts.
+        let has_spent_parts = matches!(named, Named::Counter(_)) && !self.uses_keyspace();
+        let is_visible = |at| if has_spent_parts { !self.is_spent(at) } else { !self.is_hidden_in_keyspace(at) };
         let matches = |at: &u32| {
-            !self.is_hidden_in_keyspace(*at)
-                && self.slot(*at).is_some_and(|(key, value, _)| value.is_some() && named.matches(key))
+            self.slot(*at).is_some_and(|(key, value, _)| value.is_some() && named.matches(key)) && is_visible(*at)
         };
         let Some(NameIndex { links, tree }) = self.reserved.as_deref().map(|reserved| &reserved.names) else {
             return (after.map_or(0, |at| at + 1)..self.slots()).find(matches);
@@ -107,7 +109,8 @@ impl<S: Storage> LwwMap<S> {
         let NameIndex { links, tree } = &self.reserved.as_deref()?.names;
         let at = tree.floor(links, hash(self.key, NameKind::Counter, name, node))?;
         let ReservedKey::Counter { name: found, writer } = ReservedKey::of(self.slot(at)?.0)? else { return None };
-        (found == name && writer_node(writer) == node && self.counterpart(at).is_none()).then_some(at)
+        let has_offset = self.counterpart(at).is_some() || (!self.uses_keyspace() && self.is_spent(at));
+        (found == name && writer_node(writer) == node && !has_offset).then_some(at)
     }
 
     /// The slot of a counter part's offset, or of an offset's part, if that has a value.
@@ -115,17 +118,21 @@ impl<S: Storage> LwwMap<S> {
         self.find_with_value(&counterpart(self.slot(at)?.0)?)
     }
 
+    /// Whether the counter part in a slot of the plain map has an offset that covers its last write. The offset may be
+    /// deleted already: the deletion of the part is then still in flight.
+    pub(crate) fn is_spent(&self, at: u32) -> bool {
+        let Some((key, _, stamp_us)) = self.slot(at) else { return false };
+        counterpart(key).is_some_and(|offset| self.stamp_us(Value::Text(&offset)) >= Some(stamp_us))
+    }
+
     fn find_with_value(&self, key: &str) -> Option<u32> {
         self.find(Value::Text(key)).filter(|at| self.slot(*at).is_some_and(|(_, value, _)| value.is_some()))
     }
 
-    /// The key in slot `at` has changed. If it is a counter part or an offset, hides both unless the part is newer.
+    /// The key in slot `at` has changed. If it is a counter part or an offset, the keyspace hides both unless the part
+    /// is newer.
     #[inline]
-    pub(super) fn apply_keyspace_offset(&mut self, causality: &Causality<S>, at: u32) {
-        if !self.uses_keyspace() {
-            return;
-        }
-
+    pub(super) fn apply_offset(&mut self, causality: &Causality<S>, at: u32) {
         let Some((key, value, _)) = self.slot(at) else { return };
         let Some(other) = counterpart(key) else { return };
         let this = value.is_some().then_some(at);
@@ -135,15 +142,19 @@ impl<S: Storage> LwwMap<S> {
 
         let stamp_us = |at: Option<u32>| Some(self.slot(at?)?.2);
         let is_spent = offset.is_some() && stamp_us(offset) >= stamp_us(part);
-        if (offset.is_some() || part.is_none())
-            && let Some(reserved) = self.reserved.as_deref_mut()
-        {
-            reserved.part_generation += 1;
+        if offset.is_some() || part.is_none() {
+            self.advance_part_generation();
         }
 
         for at in [part, offset].into_iter().flatten() {
             // Both get the present time, so that neither is confirmed before the other.
             self.set_keyspace_stage(causality, at, is_spent.then_some((Stage::Hidden, self.keyspace_now_us())));
+        }
+    }
+
+    pub(crate) fn advance_part_generation(&mut self) {
+        if let Some(reserved) = self.reserved.as_deref_mut() {
+            reserved.part_generation += 1;
         }
     }
 

@@ -19,6 +19,8 @@ struct Total {
     name: Name,
     sum: i128,
     parts: u32,
+    /// Whether an offset has changed since the counter's first part was stored.
+    has_had_offset: bool,
 }
 
 /// The result of looking up a counter's total.
@@ -57,7 +59,7 @@ impl<S: Storage> Totals<S> {
             Ok(at) => Some(at),
             Err(_) if self.uncached_parts > 0 => None,
             Err(at) => {
-                self.totals.push(Total { name, sum: 0, parts: 0 }).ok()?;
+                self.totals.push(Total { name, sum: 0, parts: 0, has_had_offset: false }).ok()?;
                 self.totals[at..].rotate_right(1);
                 Some(at)
             }
@@ -70,6 +72,18 @@ impl<S: Storage> Totals<S> {
             Some(total) => Known::Sum(total.sum),
             None if self.uncached_parts == 0 => Known::Absent,
             None => Known::Unknown,
+        }
+    }
+
+    /// Whether a counter has a cached total that offsets have affected.
+    pub(super) fn has_had_offset(&self, name: Name) -> bool {
+        self.find(name).ok().and_then(|at| self.totals.get(at)).is_some_and(|total| total.has_had_offset)
+    }
+
+    /// Records that an offset of a counter was written or deleted. Call it after [`Totals::note`].
+    pub(super) fn note_offset(&mut self, name: Name) {
+        if let Some(total) = self.find(name).ok().and_then(|at| self.totals.get_mut(at)) {
+            total.has_had_offset = true;
         }
     }
 
