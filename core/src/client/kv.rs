@@ -267,7 +267,7 @@ pub(super) fn make_space<S: Application>(
     mut count: impl FnMut(&Context<'_, S>, &mut Needs) -> Result<(), Problem>,
 ) -> Result<Needs, Problem> {
     let mut attempt = 0;
-    // Each turn frees at least one entry, which may be one that a write would have replaced.
+    // Each turn grows the tables, or frees an entry, which may be one that a write would have replaced.
     loop {
         let mut needs = Needs::default();
         count(cx, &mut needs)?;
@@ -276,12 +276,8 @@ pub(super) fn make_space<S: Application>(
         let fits = map.admit_group_in_keyspace(&needs).and_then(|()| map.check_capacity(&needs));
         let Err(bound) = fits else { return Ok(needs) };
 
-        // Only the keyspace can evict entries.
-        if !cx.engine.uses_keyspace() {
-            return Err(Problem::Full(bound));
-        }
-        let has_evicted = cx.engine.evict_from_keyspace(bound, attempt, cx.now.at);
-        if !has_evicted {
+        let has_freed = cx.engine.try_free_capacity(bound, attempt, cx.now.at);
+        if !has_freed {
             return Err(Problem::Full(bound));
         }
         attempt += 1;

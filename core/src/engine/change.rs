@@ -5,7 +5,7 @@ use super::{Engine, NO_SOURCE_PEER, keyspace};
 use crate::causality::Entry;
 use crate::gossip::DotRange;
 use crate::id::{NodeIndex, Value, json_len};
-use crate::replicated::{Accepted, Change, Expiring, LwwMap, Product, Replica, Store, WriteError};
+use crate::replicated::{Accepted, Bound, Change, Expiring, LwwMap, Product, Replica, Store, WriteError};
 use crate::storage::Text;
 use crate::time::Instant;
 use crate::wire::gossip::size::fits_in_message;
@@ -140,7 +140,7 @@ impl<S: Product> Engine<S> {
         self.retry_with_eviction(now, |engine| engine.replica.apply(entry))
     }
 
-    /// Makes a change. With the keyspace, evicts dead entries and retries for as long as the store is full.
+    /// Makes a change. On the heap, frees the space of dead entries and retries for as long as the store is full.
     #[inline]
     pub(crate) fn retry_with_eviction<T, E: Copy + Into<WriteError>>(
         &mut self,
@@ -148,19 +148,31 @@ impl<S: Product> Engine<S> {
         mut change: impl FnMut(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut attempt = 0;
-        // Terminates because each retry follows the eviction of an entry, or its one move to the last queue.
+        // Terminates because each retry follows the eviction of an entry, its one move to the last queue, or growth
+        // that has a limit.
         loop {
             let error = match change(self) {
-                Err(error) if self.uses_keyspace() => error,
+                Err(error) if S::ADJUSTABLE => error,
                 result => return result,
             };
             let WriteError::Full(bound) = error.into() else { return Err(error) };
 
-            let has_evicted = self.evict_from_keyspace(bound, attempt, now);
-            if !has_evicted {
+            let has_freed = self.try_free_capacity(bound, attempt, now);
+            if !has_freed {
                 return Err(error);
             }
             attempt += 1;
+        }
+    }
+
+    /// Frees some of the capacity that is `full`, if dead entries take it. The keyspace evicts them, and the plain map
+    /// gives them more space of their own.
+    #[inline]
+    pub(crate) fn try_free_capacity(&mut self, full: Bound, attempt: u32, now: Instant) -> bool {
+        if self.uses_keyspace() {
+            self.evict_from_keyspace(full, attempt, now)
+        } else {
+            S::ADJUSTABLE && self.try_grow_kept_space(full)
         }
     }
 

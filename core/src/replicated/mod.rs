@@ -37,7 +37,7 @@ pub use keyspace::name_set::NameSet;
 pub use keyspace::typed_entry::Kind;
 #[cfg(feature = "alloc")]
 pub(crate) use map::NO_DEADLINE;
-pub(crate) use map::{Anchor, DotSet, Holes, Known, Purge, Space, Stage};
+pub(crate) use map::{Anchor, DotSet, Headroom, Holes, Known, Purge, Space, Stage};
 #[cfg(feature = "alloc")]
 pub(crate) use map::{Edit, EntryCursor, Location, OpenKey, Order, Position, Record, Upkeep};
 pub use map::{Fill, GcWatermark, LwwMap, Needs, StoreBudget, StoreCharges, StoreFill};

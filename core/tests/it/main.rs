@@ -11,6 +11,7 @@ mod keyspace;
 mod laws;
 mod layering;
 mod membership;
+mod plain;
 mod relay;
 mod rules;
 mod rumor;

@@ -27,18 +27,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0xdeb6cacc325a224c,
-    0x63207b94b75ea694,
-    0xa9d373f7df8b5747,
-    0x33a64bd5cee38653,
-    0x0e84a4e232dee488,
-    0x702fb221ac76bccf,
-    0xe327ae5503f8debc,
-    0x0224a61cfb678f04,
-    0xd9e32c639d338bc0,
-    0x7dcb06d00ac1bf92,
-    0xe683f70a51026e57,
-    0xdfe2c103d0a1d5fa,
+    0xc4e3907cef8d28ce,
+    0x0149862a812ddf12,
+    0x5c96e52cacc1ae90,
+    0x16cfb2d7cf8ad5a6,
+    0x744ed77db055a48e,
+    0xc89f1f9fea851f59,
+    0x88fc20dba0886169,
+    0x7e90eef019b87c43,
+    0xdd4111756ea0bec8,
+    0xf1f3fe945f1ba8be,
+    0x98b4083f131506bc,
+    0xd5ce951e8b2244ab,
 ];
 
 /// FNV-1a.

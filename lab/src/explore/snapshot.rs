@@ -253,6 +253,9 @@ pub(super) fn boot<S: Application>(
 impl<S: Application> AnyNode<S> {
     fn new(config: Config, recipe: &Recipe, at: usize) -> Self {
         let mut options = Options::new(config);
+        // With its one key, the search would never reach a purge or a full store.
+        options.keeps_tombstones = false;
+        options.store_headroom = false;
         let made = if recipe.is_small(at) {
             options.limits = Some(Fewer::LIMITS);
             Node::with_options(options).map(|node| Self::Small(Box::new(node)))

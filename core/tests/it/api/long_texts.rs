@@ -5,7 +5,7 @@ use rumormill_core::storage::{Heap, Limits, Storage as _, TEXT_BYTES_MAX};
 use rumormill_core::{Change, Config, Member, Strategy, UpdateError, Value};
 use rumormill_sim::{Delay, Links, State};
 
-use crate::support::{CALM, HOSTILE, Rng, Sim};
+use crate::support::{CALM, HOSTILE, Rng, Sim, purging};
 
 const LIMITS: Limits = Limits {
     nodes: 3,
@@ -256,7 +256,9 @@ fn a_local_write_to_a_full_arena_fails_and_uses_no_dot() {
 fn a_remote_entry_for_a_full_arena_is_accepted_once_it_fits() {
     for strategy in Strategy::ALL {
         let mut sim = three(strategy, CALM);
-        sim.replace(2, Limits { store_text_bytes: THREE, ..LIMITS });
+        let mut small = purging(config(strategy), Limits { store_text_bytes: THREE, ..LIMITS });
+        small.store_headroom = false;
+        sim.start_with(2, small);
         let write = |sim: &mut Sim, key, value: &str| {
             update(sim, 0, Change::Write { key: Value::Int(key), value: Value::Text(value) });
         };

@@ -13,6 +13,7 @@ const PEER: usize = 1;
 fn pair(strategy: Strategy, protocol: Protocol, keys: usize) -> Sim {
     let mut options = Options::new(Config { strategy, max_message_bytes: 2_048, ..Config::default() });
     options.limits = Some(Limits { keys, text_bytes: 64, payload_bytes: 256, ..limits(2) });
+    options.keeps_tombstones = false;
     options.feature_level = protocol.feature_level();
 
     let mut sim = Sim::with_options(2, 1, CALM, options);
@@ -76,6 +77,7 @@ fn a_node_that_has_purged_its_own_deletion_agrees_with_a_peer_that_keeps_it() {
     let ends_without_the_key = |strategy, without: &[Rule]| {
         let mut options = Options::new(Config { strategy, ..Config::default() });
         options.limits = Some(limits(3));
+        options.keeps_tombstones = false;
         let mut sim = Sim::with_options(3, 1, CALM, options);
         options.keeps_tombstones = true;
         sim.start_with(PEER, options);

@@ -65,6 +65,7 @@ impl Sites {
     fn unmeasured(of: &[usize], seed: u64, interval_ms: Option<u32>) -> Self {
         let config = Config { strategy: Strategy::Relay, gossip_interval_ms: interval_ms, ..Config::default() };
         let mut options = Options::new(config);
+        options.keeps_tombstones = false;
         options.limits = Some(Limits {
             keys: 2 * KEYS as usize,
             text_bytes: VALUE_BYTES,

@@ -62,6 +62,14 @@ pub(crate) fn node_with_limits<S: Application>(config: Config, limits: Limits) -
     Node::with_options(options)
 }
 
+/// The options of a node that purges every confirmed tombstone, as other nodes do beyond the newest ones.
+pub(crate) fn purging(config: Config, limits: Limits) -> Options {
+    let mut options = Options::new(config);
+    options.limits = Some(limits);
+    options.keeps_tombstones = false;
+    options
+}
+
 /// The limits of a simulated node. They are small, so that thousands of nodes fit into memory.
 pub(crate) fn limits(nodes: usize) -> Limits {
     Limits {

@@ -61,10 +61,19 @@ impl One {
     }
 
     pub(crate) fn with_limits(config: Config, limits: Limits, without: &[Rule]) -> Self {
+        Self::with_node(node_with_limits(reseeded(config), limits).unwrap(), without)
+    }
+
+    /// A node that keeps no tombstones.
+    pub(crate) fn purging(config: Config, without: &[Rule]) -> Self {
+        Self::with_node(Node::with_options(super::purging(reseeded(config), Heap::LIMITS)).unwrap(), without)
+    }
+
+    fn with_node(node: Node<Heap>, without: &[Rule]) -> Self {
         let mut nodes = Nodes::new(1);
         // A device without a clock, unless a test gives it one.
         nodes.set_clock(0, None);
-        nodes.start(0, node_with_limits(reseeded(config), limits).unwrap());
+        nodes.start(0, node);
 
         Self { nodes, now_us: 0, sent: Vec::new(), me: String::new(), msg_id: 1_000, without: without.to_vec() }
     }

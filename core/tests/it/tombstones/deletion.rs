@@ -8,7 +8,7 @@ use rumormill_core::{Change, Config, Strategy, Value};
 use rumormill_sim::{Delay, Joined as _, Links};
 
 use crate::support::one::{One, config, view};
-use crate::support::{CALM, Sim, limits};
+use crate::support::{CALM, Sim, limits, purging};
 
 const KEY: Value<'_> = Value::Text("k");
 
@@ -18,7 +18,7 @@ fn settings(strategy: Strategy) -> Config {
 }
 
 fn cluster(strategy: Strategy, without: &[Rule]) -> Sim {
-    let mut sim = Sim::new(3, 7, CALM, settings(strategy));
+    let mut sim = Sim::with_options(3, 7, CALM, purging(settings(strategy), limits(3)));
     sim.switch_off(without);
     sim.run_for_ms(1_000);
     sim
@@ -85,7 +85,7 @@ fn tombstones_are_purged_after_convergence() {
 
 #[test]
 fn a_lone_node_purges_immediately() {
-    let mut one = One::new(config(1, Strategy::Rumor), &[]);
+    let mut one = One::purging(config(1, Strategy::Rumor), &[]);
     one.join("n1", &["n1"]);
     one.update(Change::Write { key: KEY, value: Value::Int(1) });
     one.update(Change::Delete { key: KEY });
@@ -99,7 +99,7 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
     let loss = if strategy == Strategy::Relay { 0.0 } else { 0.02 };
     let links = Links { delay: Delay::Uniform { least_us: 20_000, most_us: 180_000 }, loss, ..CALM };
     let limits = Limits { keys: 8_192, store_text_bytes: 1 << 20, ..limits(nodes) };
-    let mut sim = Sim::with_limits(nodes, 3, links, settings(strategy), limits);
+    let mut sim = Sim::with_options(nodes, 3, links, purging(settings(strategy), limits));
     sim.switch_off(without);
 
     let mut max = Vec::new();
@@ -259,7 +259,7 @@ fn a_returning_member_learns_of_the_deletion() {
 /// `n1` deletes a key while an earlier write from `n3` is still in flight. `n2` has seen the deletion. Returns whether
 /// the key exists after the write has arrived.
 fn overtaken(without: &[Rule]) -> bool {
-    let mut one = One::new(config(1, Strategy::Rumor), without);
+    let mut one = One::purging(config(1, Strategy::Rumor), without);
     one.join("n1", &["n1", "n2", "n3"]);
     let view = view(&[("n1", 1), ("n2", 5), ("n3", 6)]);
     let nothing = "0".repeat(32);
@@ -293,7 +293,7 @@ fn under_load_a_tombstone_waits_for_concurrent_writes() {
 
 #[test]
 fn a_floor_from_before_a_restart_still_applies() {
-    let mut one = One::new(config(1, Strategy::Rumor), &[]);
+    let mut one = One::purging(config(1, Strategy::Rumor), &[]);
     one.join("n1", &["n1"]);
     one.update(Change::Write { key: KEY, value: Value::Int(1) });
     one.update(Change::Delete { key: KEY });

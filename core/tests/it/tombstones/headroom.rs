@@ -21,7 +21,6 @@ fn options(nodes: usize, strategy: Strategy, filling: Filling) -> Options {
     let store_text_bytes = if filling == Filling::Strings { 120 } else { 8_192 };
     let mut options = Options::new(Config { strategy, ..Config::default() });
     options.limits = Some(Limits { keys: KEYS, text_bytes: 64, store_text_bytes, ..limits(nodes) });
-    options.store_headroom = true;
     options
 }
 
@@ -133,11 +132,11 @@ fn a_transaction_may_move_bytes_between_keys_of_an_overfull_store_but_not_add_an
 }
 
 #[test]
-fn a_store_grows_to_five_times_its_capacity_and_only_with_the_option() {
-    for (store_headroom, stored) in [(true, 5 * KEYS), (false, KEYS)] {
-        let mut options = options(6, Strategy::Rumor, Filling::Keys);
+fn a_store_grows_to_five_times_its_capacity_and_the_space_of_tombstones_only_with_the_option() {
+    for (store_headroom, stored) in [(true, (5 + 4) * KEYS), (false, KEYS)] {
+        let mut options = options(10, Strategy::Rumor, Filling::Keys);
         options.store_headroom = store_headroom;
-        let mut sim = Sim::with_options(6, 1, CALM, options);
+        let mut sim = Sim::with_options(10, 1, CALM, options);
         fill(&mut sim, Filling::Keys);
 
         sim.run_for_ms(RECOVERY_MS);

@@ -20,8 +20,6 @@ const RECOVERY_MS: u64 = 60_000;
 fn options(strategy: Strategy) -> Options {
     let mut options = Options::new(Config { strategy, gossip_interval_ms: Some(20), ..Config::default() });
     options.limits = Some(Limits { keys: KEYS, rows: 64, staged_bytes: 4_096, held_replies: 64, ..limits(3) });
-    options.store_headroom = true;
-    options.keeps_tombstones = true;
     options
 }
 

@@ -1,11 +1,12 @@
 //! Tombstones that wait longer than the agreement or the GC rounds require, because those do not cover an older write
 //! of their key.
 
-use rumormill_core::{Change, Strategy, Value};
+use rumormill_core::{Change, Config, Member, Node, Strategy, Value};
 use rumormill_sim::Joined as _;
 
 use crate::support::disk::{self, Disk, at};
 use crate::support::one::{One, config, view};
+use crate::support::purging;
 
 const KEY: Value<'_> = Value::Text("k");
 
@@ -17,7 +18,7 @@ struct Scripted {
 
 impl Scripted {
     fn new(incarnation: u64) -> Self {
-        let mut one = One::new(config(1, Strategy::Rumor), &[]);
+        let mut one = One::purging(config(1, Strategy::Rumor), &[]);
         one.join("n1", &["n1", "n2"]);
         Self { one, incarnation }
     }
@@ -156,8 +157,11 @@ fn a_deletion_that_was_purged_behind_a_gap_is_resent_once_the_gap_closes() {
 #[test]
 fn a_tombstone_outlasts_an_older_write_that_waits_for_the_disk() {
     let mut disk = Disk::default();
-    let mut node = disk::begun(disk::limits(), &mut disk, r#"["n1","n2"]"#);
-    let mut peer = disk::peer();
+    let options = |incarnation, durable| purging(Config { incarnation, durable, ..disk::DURABLE }, disk::limits());
+    let mut node = disk::recovered(Node::with_options(options(5, true)).unwrap(), &disk, r#"["n1","n2"]"#, at(0));
+    disk::sync(&mut node, &mut disk, at(0));
+    disk::drain_output(&mut node, at(0));
+    let mut peer = Member::join_with_options(options(3, false), "n2", ["n1", "n2"], at(0)).unwrap();
 
     // No digest shows the write until it is saved, so the nodes agree on a state with only the deletion.
     disk::ask(&mut node, at(0), r#""type":"write","key":"k","value":1"#);

@@ -86,8 +86,8 @@ fn the_error_of_a_full_store_names_its_tombstones_only_if_they_matter() {
     };
 
     assert!(!names_tombstones(KEPT));
-    assert!(!names_tombstones(KEPT + 1));
-    assert!(names_tombstones(KEPT + KEYS / 4));
+    assert!(!names_tombstones(3 * KEYS));
+    assert!(names_tombstones(4 * KEYS + KEYS / 4));
 }
 
 /// A write, a deletion or a transaction. Keys and values have many lengths, so that either capacity can be the limit.

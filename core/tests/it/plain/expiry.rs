@@ -1,0 +1,135 @@
+//! A key expires although all members restart more often than its TTL, and no single wrong clock makes it expire early.
+
+use super::*;
+use crate::support::{Rng, seeds};
+
+const WRITER: usize = 0;
+const KEY: Value<'_> = Value::Int(1);
+const TTL_MS: u64 = 100_000;
+const HOUR_US: i64 = 3_600_000_000;
+
+impl Nodes {
+    /// Writes the key, and returns its deadline.
+    fn write_with_ttl(&mut self) -> u64 {
+        self.execute(WRITER, Operation::Put { key: KEY, value: Value::Int(1), ttl_ms: Some(TTL_MS) });
+        self.now_us() + TTL_MS * 1_000
+    }
+
+    fn copies(&self) -> usize {
+        self.members().filter(|member| member.store().map.get(KEY).is_some()).count()
+    }
+
+    /// Restarts these nodes in turn, one after each pause, for as long as a whole pause remains before `until_us`.
+    fn restart_in_turn(&mut self, nodes: &[usize], pause_ms: u64, until_us: u64) {
+        for at in nodes.iter().cycle() {
+            if self.now_us() + 2_000 * pause_ms > until_us {
+                break;
+            }
+            self.run_for_ms(pause_ms);
+            self.restart(*at);
+        }
+        self.run_until(until_us);
+    }
+}
+
+#[test]
+fn a_lone_node_with_a_disk_counts_the_time_before_its_start() {
+    let mut nodes = Nodes::new(1, Storage::Disk);
+    let deadline_us = nodes.write_with_ttl();
+
+    nodes.restart_in_turn(&[WRITER], 10_000, deadline_us - 1_000_000);
+    assert_eq!(nodes.copies(), 1);
+
+    nodes.run_until(deadline_us + 1_000_000);
+    assert_eq!(nodes.copies(), 0);
+}
+
+#[test]
+fn a_key_expires_after_all_members_were_down_for_its_ttl() {
+    let mut nodes = Nodes::new(3, Storage::Disk);
+    nodes.write_with_ttl();
+    nodes.run_for_ms(5_000);
+
+    (0..3).for_each(|at| nodes.crash(at));
+    nodes.run_for_ms(TTL_MS);
+    (0..3).for_each(|at| nodes.restart(at));
+    nodes.run_for_ms(5_000);
+
+    assert_eq!(nodes.copies(), 0);
+}
+
+#[test]
+fn a_key_expires_although_its_writer_never_returns() {
+    const PAUSE_MS: u64 = 20_000;
+
+    for storage in [Storage::Memory, Storage::Disk] {
+        let mut nodes = Nodes::new(3, storage);
+        let deadline_us = nodes.write_with_ttl();
+        nodes.run_for_ms(5_000);
+        nodes.crash(WRITER);
+
+        nodes.restart_in_turn(&[1, 2], PAUSE_MS, deadline_us - 1_000_000);
+        assert_eq!(nodes.copies(), 2, "{storage:?}");
+
+        // The others allow for the maximum clock skew, and each needs a start of the other one beyond that.
+        let late_ms = nodes.options.config.max_clock_ahead_ms + 4 * PAUSE_MS;
+        nodes.restart_in_turn(&[1, 2], PAUSE_MS, deadline_us + late_ms * 1_000);
+        assert_eq!(nodes.copies(), 0, "{storage:?}");
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ClockFault {
+    None,
+    /// The clock is always off by this much.
+    Offset(i64),
+    /// The clock is off by this much from some time after the write on.
+    Jump(i64),
+}
+
+#[test]
+fn random_restarts_neither_keep_a_key_nor_let_one_wrong_clock_expire_it_early() {
+    for seed in seeds(40) {
+        let mut rng = Rng::new(seed);
+        let count = rng.pick(&[2, 3, 4]);
+        let storage = rng.pick(&[Storage::Memory, Storage::Disk]);
+        let pause_ms = 3_000 + rng.below(7_000);
+        let faulty = rng.below(count as u64) as usize;
+        let fault = rng.pick(&[
+            ClockFault::None,
+            ClockFault::Offset(-HOUR_US),
+            ClockFault::Offset(30_000_000),
+            ClockFault::Jump(HOUR_US),
+            ClockFault::Jump(-HOUR_US),
+        ]);
+        println!("seed {seed}: {count} nodes, {storage:?}, a restart every {pause_ms} ms, n{faulty} has {fault:?}");
+
+        let mut nodes = Nodes::with_links(count, storage, rng.pick(&Strategy::ALL), CALM, seed);
+        let all = Vec::from_iter(0..count);
+        if let ClockFault::Offset(ahead_us) = fault {
+            nodes.set_clock(faulty, Some(ahead_us));
+            nodes.restart(faulty);
+            nodes.run_for_ms(10_000);
+        }
+
+        let deadline_us = nodes.write_with_ttl();
+        nodes.run_for_ms(1_000 + rng.below(10_000));
+        if let ClockFault::Jump(ahead_us) = fault {
+            nodes.set_clock(faulty, Some(ahead_us));
+        }
+        nodes.restart_in_turn(&all, pause_ms, deadline_us - 1_000_000);
+        assert_eq!(nodes.copies(), count, "the key has expired early");
+
+        // A clock that is behind proves nothing. The writer needs its own, and that of one peer.
+        let is_behind = matches!(fault, ClockFault::Offset(..0) | ClockFault::Jump(..0));
+        let is_needed = if faulty == WRITER { matches!(fault, ClockFault::Jump(_)) } else { count == 2 };
+        if is_behind && is_needed {
+            continue;
+        }
+
+        // The writer's next start after the deadline needs a start of a peer after it, by the writer's clock.
+        let late_ms = 3 * count as u64 * pause_ms + if fault == ClockFault::Offset(30_000_000) { 30_000 } else { 0 };
+        nodes.restart_in_turn(&all, pause_ms, deadline_us + late_ms * 1_000);
+        assert_eq!(nodes.copies(), 0, "the key has not expired");
+    }
+}

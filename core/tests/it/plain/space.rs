@@ -1,0 +1,139 @@
+//! While a member is down, tombstones have space of their own, which grows up to a limit.
+
+use rumormill_core::storage::Tiny;
+use rumormill_core::{Bound, Change, Now, OperationErrorKind};
+
+use super::*;
+
+/// Four times the capacity.
+const TOMBSTONES_MAX: usize = 4 * KEYS;
+
+impl Nodes {
+    fn try_put(&mut self, key: usize) -> Result<Receipt, OperationError> {
+        let result =
+            self.try_execute(0, Operation::Put { key: Value::Int(key as i64), value: Value::Int(1), ttl_ms: None });
+        self.run_for_ms(5);
+        result
+    }
+
+    /// Writes and deletes each key on the first node.
+    fn churn(&mut self, keys: std::ops::Range<usize>) {
+        for key in keys {
+            self.try_put(key).unwrap();
+            self.execute(0, Operation::Delete { key: Value::Int(key as i64) });
+        }
+        self.run_for_ms(1_000);
+    }
+
+    fn ask(&mut self, body: &str) -> serde_json::Value {
+        let line = format!(r#"{{"src":"c1","dest":"n0","body":{{"msg_id":1,{body}}}}}"#);
+        let reply = self.deliver(0, line.as_bytes()).unwrap().unwrap();
+        serde_json::from_str::<serde_json::Value>(&reply).unwrap()["body"].take()
+    }
+}
+
+#[test]
+fn deleted_keys_take_no_capacity_while_a_member_is_down() {
+    for storage in [Storage::Memory, Storage::Disk] {
+        let mut nodes = Nodes::new(3, storage);
+        nodes.crash(2);
+        nodes.churn(KEYS..KEYS + TOMBSTONES_MAX);
+
+        for key in 0..KEYS {
+            nodes.try_put(key).unwrap();
+        }
+        let refused = nodes.try_put(usize::MAX / 2).unwrap_err();
+        assert_eq!(refused.kind(), OperationErrorKind::Full(Bound::Keys(KEYS)), "{storage:?}");
+
+        // Each member takes all of it from its disk or from a peer, and then they purge.
+        nodes.run_for_ms(10_000);
+        nodes.restart(0);
+        nodes.restart(2);
+        nodes.fall_silent(120_000);
+        for member in nodes.members() {
+            let map = &member.store().map;
+            assert_eq!((map.len(), map.tombstones()), (KEYS, KEYS / 4), "{storage:?}");
+        }
+    }
+}
+
+#[test]
+fn the_keyspace_opens_a_log_with_that_many_tombstones() {
+    let mut nodes = Nodes::new(2, Storage::Disk);
+    nodes.crash(1);
+    nodes.churn(KEYS..KEYS + TOMBSTONES_MAX);
+    for key in 0..KEYS {
+        nodes.try_put(key).unwrap();
+    }
+    nodes.run_for_ms(1_000);
+
+    nodes.options.feature_level = 2;
+    nodes.restart(0);
+
+    assert_eq!(nodes.member(0).store().map.len(), KEYS);
+}
+
+#[test]
+fn a_transaction_uses_the_space_too_and_the_error_names_its_limit() {
+    let mut nodes = Nodes::new(2, Storage::Memory);
+    nodes.crash(1);
+    let write_two = r#""type":"txn","txn":[["w",-1,1],["w",-2,1]]"#;
+
+    // The tombstones fill their first space, which is a quarter of the capacity, and the capacity.
+    nodes.churn(0..KEYS / 4 + KEYS);
+    assert_eq!(nodes.ask(write_two)["type"], "txn_ok");
+
+    // The two keys are the only live ones.
+    nodes.churn(KEYS / 4 + KEYS..TOMBSTONES_MAX + KEYS - 2);
+    let refused = nodes.ask(r#""type":"write","key":"new","value":1"#);
+    let text = refused["text"].as_str().unwrap();
+    assert!(text.contains("at most 256 keys") && text.contains("four times as many"), "{text}");
+}
+
+#[test]
+fn a_gateway_keeps_no_tombstones_that_would_fill_a_restarted_board() {
+    const IDS: [&str; 2] = ["board", "gate"];
+    const FRAME_BYTES: usize = 1_000;
+    let at = |ms: u64| Now { wall_us: Some(1_800_000_000_000_000 + 1_000 * ms), ..Now::monotonic_ms(ms) };
+    let start_board = |incarnation, now| {
+        Member::<Tiny>::join(Config { incarnation, ..Config::default() }, "board", IDS, now).unwrap()
+    };
+    let config = Config { incarnation: at(0).wall_us.unwrap(), ..Config::default() };
+    let gate_limits = Limits { keys: 4_096, ..limits(2) };
+    let mut gate = Member::<Heap>::join_with_limits(config, gate_limits, "gate", IDS, at(0)).unwrap();
+    let mut board = start_board(1, at(0));
+
+    let mut ms = 0;
+    let mut exchange = |gate: &mut Member<Heap>, board: &mut Member<Tiny>| {
+        for _ in 0..500 {
+            ms += 10;
+            let now = at(ms);
+            gate.handle_timeout(now);
+            board.handle_timeout(now);
+
+            let mut frame = Vec::new();
+            while gate.poll_compact(now, FRAME_BYTES, &mut frame).unwrap().is_some() {
+                board.handle_compact(now, "gate", &frame).unwrap();
+                frame.clear();
+            }
+            while board.poll_compact(now, FRAME_BYTES, &mut frame).unwrap().is_some() {
+                gate.handle_compact(now, "board", &frame).unwrap();
+                frame.clear();
+            }
+        }
+        at(ms)
+    };
+
+    // Over time, the gateway deletes twice as many keys as the board has slots.
+    let mut now = at(0);
+    for key in 0..2 * <Tiny as rumormill_core::storage::Storage>::LIMITS.keys as i64 {
+        gate.update(now, Change::Delete { key: Value::Int(key) }).unwrap();
+        now = exchange(&mut gate, &mut board);
+    }
+    gate.update(now, Change::Write { key: Value::Int(-1), value: Value::Int(1) }).unwrap();
+
+    let mut board = start_board(2, now);
+    exchange(&mut gate, &mut board);
+
+    assert!(board.is_settled() && board.store().map.get(Value::Int(-1)).is_some());
+}
