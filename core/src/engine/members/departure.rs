@@ -200,9 +200,8 @@ impl<S: Product> Engine<S> {
                 self.apply_membership(now);
             }
             Step::Announced(seq) => {
-                // All data was handed over before the announcement. If no known member responds, no confirmation will
-                // come, so stop waiting.
-                if self.gossip.holders(sum, seq).any(stays) || self.gossip.is_isolated(now) {
+                // A silent cluster may only be partitioned, and would keep this node as a member if it stopped now.
+                if self.gossip.holders(sum, seq).any(stays) {
                     self.departure.step = Step::Staying;
                     self.apply_membership(now);
                 }

@@ -13,8 +13,6 @@ const CANDIDATE_TIMEOUT_MS: u64 = 5_000;
 /// A leaving node counts a peer as having its data only if the peer was heard within this time. A peer that has been
 /// silent for longer may have restarted and lost its state.
 const HOLDER_TIMEOUT_MS: u64 = 1_000;
-/// A leaving node that hears from no member for this long assumes that all of them are gone.
-const CLUSTER_GONE_TIMEOUT_MS: u64 = 30_000;
 
 impl<S: Storage> Gossip<S> {
     /// Whether this node, at some point since it started, had everything that `peer` had at that point.
@@ -128,12 +126,5 @@ impl<S: Storage> Gossip<S> {
 
         debug_assert!(next >= now, "a handover that is not complete has a timer ahead");
         self.shared.timers.set(Timer::Handover, next);
-    }
-
-    /// Whether members have responded before, but none has for a long time. O(peers).
-    #[must_use]
-    pub fn is_isolated(&self, now: Instant) -> bool {
-        let last = self.shared.peers_by_rank().filter_map(|peer| self.shared.peers.link(peer).heard_at()).max();
-        last.is_some_and(|last| now.ms_since(last) >= CLUSTER_GONE_TIMEOUT_MS)
     }
 }

@@ -56,3 +56,27 @@ fn a_node_cannot_cancel_a_departure_that_it_has_announced() {
         assert_eq!(own_status(&cluster, 0), Some(Status::Out), "{strategy:?}");
     }
 }
+
+#[test]
+fn a_node_whose_announcement_is_lost_waits_for_the_end_of_the_partition() {
+    for strategy in Strategy::ALL {
+        let mut cluster = cluster(2, 2, with(strategy), 1);
+        cluster.fall_silent(60_000);
+
+        ask(&mut cluster, 0, json!({"type": "leave"}));
+        let until_us = cluster.now_us() + 60_000_000;
+        while own_status(&cluster, 0) != Some(Status::Out) {
+            cluster.step(until_us).unwrap();
+        }
+        cluster.partition(&[0]);
+        cluster.run_for_ms(600_000);
+
+        // An operator stops the node once it lists only itself.
+        assert_eq!(members(&cluster, 0), ["n0", "n1"], "{strategy:?}");
+
+        cluster.heal();
+        cluster.fall_silent(120_000);
+        assert_eq!(members(&cluster, 0), ["n0"], "{strategy:?}");
+        assert_eq!(members(&cluster, 1), ["n1"], "{strategy:?}");
+    }
+}
