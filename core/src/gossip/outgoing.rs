@@ -433,6 +433,12 @@ impl<S: Product> Gossip<S> {
         let has_ordinal = ended.ord > 0;
         let is_answer = reasons.delta && !has_ordinal;
         if is_answer && (ended.has_rows || self.shared.is_missing_data(to, rows)) {
+            // Pushes may have filled the window before the peer's gap was known, and it cannot acknowledge them.
+            let has_found_gap = !ended.has_rows && !self.shared.peers.is_catching_up(to);
+            if S::ADJUSTABLE && has_found_gap {
+                self.shared.peers.release_full_window(to, now);
+            }
+
             let is_catching_up = !ended.has_rows || ended.is_truncated();
             self.shared.peers.set_catching_up(to, is_catching_up);
         }

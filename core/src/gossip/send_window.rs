@@ -250,6 +250,14 @@ impl SendWindow {
         self.after = after;
     }
 
+    /// Stops counting the bytes in flight if they fill the window, unless the transport is still transmitting them. The
+    /// pause after a burst still applies, and so does the limit of many small messages.
+    pub(super) fn release_if_full(&mut self, now: Instant) {
+        if self.bytes >= self.window && !self.is_transmitting(now) {
+            self.acknowledge_all();
+        }
+    }
+
     /// Records that the peer has everything it was sent.
     pub(super) fn acknowledge_all(&mut self) {
         self.goal = None;

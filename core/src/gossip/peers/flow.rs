@@ -107,6 +107,11 @@ impl<S: Storage> Peers<S> {
         }
     }
 
+    /// See `SendWindow::release_if_full`.
+    pub(in crate::gossip) fn release_full_window(&mut self, peer: NodeIndex, now: Instant) {
+        self.peers.get_mut(peer).flow.release_if_full(now);
+    }
+
     /// Treats the entries in flight to a peer as lost.
     pub(in crate::gossip) fn record_loss(&mut self, peer: NodeIndex) {
         self.peers.get_mut(peer).flow.record_loss();

@@ -1,5 +1,6 @@
 //! The default strategy, `rumor`.
 
+mod catch_up;
 mod large_clusters;
 mod missing;
 mod rare_changes;
