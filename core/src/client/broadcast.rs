@@ -57,16 +57,7 @@ impl Answer {
 
 /// Writes all values of the set as a list.
 fn write_values<S: Application, W: Sink>(out: &mut Out<'_, W>, source: &Source<'_, S>) {
-    out.raw(b"[");
-    let mut values = source.engine.replica.store.set.values();
-    if let Some(first) = values.next() {
-        out.value(first);
-    }
-    for value in values {
-        out.raw(b", ");
-        out.value(value);
-    }
-    out.raw(b"]");
+    out.list(source.engine.replica.store.set.values());
 }
 
 impl<S: Application> ClientProtocol<S> {

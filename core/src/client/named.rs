@@ -2,28 +2,46 @@
 //! `set_add`, `set_remove`, `set_read`, `set_delete`, `kv_write`.
 
 use super::Problem;
+use super::answer::{Source, write_body};
 use super::operation::{Operation, execute};
-use super::requests::{Application, Replied, Request, RequestContext, RequestError, Strings, reply};
+use super::requests::{Application, Replied, Request, RequestContext, RequestError, Strings};
 use crate::id::Value;
-use crate::storage::{Text, append};
+use crate::output::Sink;
+use crate::storage::{Buf, Text, append};
+use crate::wire::{Out, Why};
 
 /// The request types that this module handles.
 pub(super) const NAMES: &[&str] =
     &["counter_add", "counter_read", "counter_delete", "set_add", "set_remove", "set_read", "set_delete", "kv_write"];
+/// The request that [`read_set`] handles.
+pub(super) const SET_READ: &str = "set_read";
 
-/// Handles a request whose type is in [`NAMES`].
+/// `set_read_ok`, for the set whose name is the payload. The elements themselves may not fit there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Answer;
+
+impl Answer {
+    pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
+        // Fixed storage has no such request.
+        if S::ADJUSTABLE {
+            let set = str::from_utf8(&source.protocol.payload).unwrap_or_default();
+            write_body!(out, "set_read_ok", { "value" => out.list(source.engine.elements(set).map(Value::Text)) });
+        }
+    }
+}
+
+/// Handles a request whose type is in [`NAMES`], except for [`SET_READ`].
 pub(super) fn handle<S: Application>(
     name: &'static str,
     request: &Request<'_>,
     [for_name, for_value, scratch]: &mut Strings<S>,
     cx: RequestContext<'_, S>,
 ) -> Result<Replied, RequestError> {
-    let (operation, reply_type) = match name {
-        "counter_read" => return read_counter(parse_name(request, "counter", for_name)?, cx),
-        "set_read" => return read_set(parse_name(request, "set", for_name)?, cx),
-        _ => parse_write(name, request, for_name, for_value)?,
-    };
+    if name == "counter_read" {
+        return read_counter(parse_name(request, "counter", for_name)?, cx);
+    }
 
+    let (operation, reply_type) = parse_write(name, request, for_name, for_value)?;
     let executed = execute(cx.engine, operation, scratch, cx.now.at).map_err(|error| RequestError(error.problem))?;
 
     cx.reply(reply_type, |fields| match operation {
@@ -38,14 +56,20 @@ fn read_counter<S: Application>(name: &str, cx: RequestContext<'_, S>) -> Result
     cx.reply("counter_read_ok", |fields| fields.wide("value", value))
 }
 
-fn read_set<S: Application>(
-    set: &str,
-    RequestContext { engine, payload, .. }: RequestContext<'_, S>,
-) -> Result<Replied, RequestError> {
-    // `RequestContext::reply` would consume the engine, which the list is read from.
-    reply::<S>(payload, "set_read_ok", |fields| {
-        fields.list("value", engine.elements(set).map(Value::Text));
-    })
+pub(super) fn read_set(
+    request: &Request<'_>,
+    scratch: &mut impl Text,
+    payload: &mut impl Buf<u8>,
+) -> Result<Answer, Problem> {
+    let set = parse_name(request, "set", scratch).map_err(|RequestError(problem)| problem)?;
+
+    payload.clear();
+    let fits = payload.extend_all(set.as_bytes());
+    if fits {
+        Ok(Answer)
+    } else {
+        Err(Problem::OwnField { name: "set", why: Why::TextTooLong { max: payload.limit() } })
+    }
 }
 
 /// Returns the operation that a request asks for, and the type of its reply.

@@ -34,6 +34,12 @@ impl<S: Application> ClientProtocol<S> {
         let body = Body::of(line).ok_or(Problem::UnknownType)?;
         let limits = *cx.engine.limits;
         let request = Request { body, limits: &limits };
+
+        let is_built_in = S::ADJUSTABLE && !<S::Own as Requests<S>>::NAMES.contains(&name);
+        if is_built_in && name == named::SET_READ {
+            let answer = cx.with_scratch(|_, [scratch, ..]| named::read_set(&request, scratch, &mut self.payload))?;
+            return Ok(answer.into());
+        }
         cx.with_scratch(|cx, texts| self.call_handler(handle, name, &request, cx, texts))
     }
 

@@ -180,30 +180,21 @@ impl<S: Product> RequestContext<'_, S> {
     /// The reply is longer than [`Limits::payload_bytes`]. The code is 13 (indefinite), because the request's changes
     /// were made.
     pub fn reply(self, kind: &str, fields: impl FnOnce(&mut Fields<'_, '_, S>)) -> Result<Replied, RequestError> {
-        reply::<S>(self.payload, kind, fields)
-    }
-}
+        self.payload.clear();
+        let mut sink = PayloadSink(self.payload);
+        let mut out = Out::new(&mut sink);
 
-/// See [`RequestContext::reply`].
-pub(super) fn reply<S: Product>(
-    payload: &mut S::Payload,
-    kind: &str,
-    fields: impl FnOnce(&mut Fields<'_, '_, S>),
-) -> Result<Replied, RequestError> {
-    payload.clear();
-    let mut sink = PayloadSink(payload);
-    let mut out = Out::new(&mut sink);
+        // The envelope writes the opening quote of the type.
+        out.escaped(kind);
+        out.raw(b"\"");
 
-    // The envelope writes the opening quote of the type.
-    out.escaped(kind);
-    out.raw(b"\"");
+        let mut body = Fields { out };
+        fields(&mut body);
 
-    let mut body = Fields { out };
-    fields(&mut body);
-
-    match body.out.finish() {
-        Ok(_) => Ok(Replied(())),
-        Err(_) => Err(RequestError::new(Problem::CRASH, "the reply exceeds the node's payload_bytes")),
+        match body.out.finish() {
+            Ok(_) => Ok(Replied(())),
+            Err(_) => Err(RequestError::new(Problem::CRASH, "the reply exceeds the node's payload_bytes")),
+        }
     }
 }
 
@@ -232,14 +223,7 @@ impl<S: Storage> Fields<'_, '_, S> {
     /// Adds a field with a list of values.
     pub fn list<'v>(&mut self, name: &str, values: impl IntoIterator<Item = Value<'v>>) -> &mut Self {
         self.begin_field(name);
-        self.out.raw(b"[");
-        for (at, value) in values.into_iter().enumerate() {
-            if at > 0 {
-                self.out.raw(b", ");
-            }
-            self.out.value(value);
-        }
-        self.out.raw(b"]");
+        self.out.list(values.into_iter());
         self
     }
 

@@ -490,3 +490,27 @@ fn the_default_node_starts_with_little_address_space() {
     let output = shell.output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains("init_ok"), "{output:?}");
 }
+
+#[test]
+fn a_named_set_that_exceeds_the_payload_is_read_whole() {
+    let folder = Folder::new("large-set");
+    // With their quotes and commas, these take 80 kB. The default payload has 64 KiB.
+    let elements: Vec<String> = (0..2_000).map(|number| format!("{number:036}")).collect();
+
+    for options in [&[][..], &["--data-dir", folder.path()], &["--feature-level", "2"]] {
+        let mut node = Node::start(1, options);
+        node.ask(r#""type":"set_add","set":"other","element":1"#);
+        for element in &elements {
+            let (line, _) = node.request(&format!(r#""type":"set_add","set":"s","element":"{element}""#));
+            node.send(&line);
+        }
+        for _ in &elements {
+            assert_eq!(node.reply().kind(), "set_add_ok");
+        }
+
+        let reply = node.ask(r#""type":"set_read","set":"s""#);
+        let mut read: Vec<String> = serde_json::from_value(reply.field("value").clone()).unwrap();
+        read.sort_unstable();
+        assert!(read == elements, "{options:?}: {} elements", read.len());
+    }
+}
