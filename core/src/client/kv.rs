@@ -119,10 +119,10 @@ struct MergeEntry<'a> {
 }
 
 /// Parses one field of `entries`: a key, and an object with its `value` and `ts`.
-fn parse_merge_entry<'a>(key: Str<'a>, token: Token<'a>) -> Result<MergeEntry<'a>, BadField> {
+fn parse_merge_entry<'a>(key: Str<'a>, token: Token<'a>) -> Result<MergeEntry<'a>, Problem> {
     let expected = |what| BadField { key: Key::Entries, why: Why::Not(what) };
     let malformed = expected("an object of {value, ts}, each an integer or string and a time in seconds");
-    let Token::Object(object) = token else { return Err(malformed) };
+    let Token::Object(object) = token else { return Err(malformed.into()) };
 
     let mut value = None;
     let mut stamp_us = None;
@@ -134,10 +134,12 @@ fn parse_merge_entry<'a>(key: Str<'a>, token: Token<'a>) -> Result<MergeEntry<'a
         } else if name.is("ts") {
             is_duplicate = stamp_us.is_some();
             stamp_us = Some(parse_micros(token).ok_or(malformed)?);
+        } else if name.is("ttl") && token != Token::Null {
+            return Err(Problem::UNEXPECTED_TTL);
         }
 
         if is_duplicate {
-            return Err(expected("an object of {value, ts} without duplicate fields"));
+            return Err(expected("an object of {value, ts} without duplicate fields").into());
         }
     }
 

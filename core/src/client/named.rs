@@ -1,14 +1,14 @@
 //! Requests on named counters, named sets and expiring keys: `counter_add`, `counter_read`, `counter_delete`,
 //! `set_add`, `set_remove`, `set_read`, `set_delete`, `kv_write`.
 
-use super::Problem;
 use super::answer::{Source, write_body};
 use super::operation::{Operation, execute};
 use super::requests::{Application, Replied, Request, RequestContext, RequestError, Strings};
+use super::{Problem, TakesTtl, check_write_options};
 use crate::id::Value;
 use crate::output::Sink;
 use crate::storage::{Buf, Text, append};
-use crate::wire::{Out, Why};
+use crate::wire::{Message, Out, Why};
 
 /// The request types that this module handles.
 pub(super) const NAMES: &[&str] =
@@ -27,6 +27,15 @@ impl Answer {
             let set = str::from_utf8(&source.protocol.payload).unwrap_or_default();
             write_body!(out, "set_read_ok", { "value" => out.list(source.engine.elements(set).map(Value::Text)) });
         }
+    }
+}
+
+/// Rejects the options that a request whose type is in [`NAMES`] does not take.
+pub(super) fn check_options(name: &str, message: &Message<'_>) -> Result<(), Problem> {
+    match name {
+        "counter_read" | SET_READ => Ok(()),
+        "kv_write" => check_write_options(message, TakesTtl::Yes),
+        _ => check_write_options(message, TakesTtl::No),
     }
 }
 

@@ -5,7 +5,7 @@ use super::answer::Source;
 use super::requests::{Application, Replied, Request, RequestContext, RequestError, Requests, Strings};
 use super::{Answered, ClientProtocol, Context, Problem, named};
 use crate::output::Sink;
-use crate::wire::{Body, Kind, Out, Str};
+use crate::wire::{Body, Kind, Message, Out, Str};
 
 /// The reply of a handler, from the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,13 @@ impl<S: Application> ClientProtocol<S> {
     /// # Errors
     /// The handler rejected the request, or no handler has this type.
     #[inline]
-    pub fn handle_own(&mut self, kind: Str<'_>, line: &[u8], cx: &mut Context<'_, S>) -> Answered {
+    pub fn handle_own(
+        &mut self,
+        kind: Str<'_>,
+        message: &Message<'_>,
+        line: &[u8],
+        cx: &mut Context<'_, S>,
+    ) -> Answered {
         const { check_names(<S::Own as Requests<S>>::NAMES) }
         let (handle, name) = find_handler::<S>(kind).ok_or(Problem::UnknownType)?;
 
@@ -36,6 +42,9 @@ impl<S: Application> ClientProtocol<S> {
         let request = Request { body, limits: &limits };
 
         let is_built_in = S::ADJUSTABLE && !<S::Own as Requests<S>>::NAMES.contains(&name);
+        if is_built_in {
+            named::check_options(name, message)?;
+        }
         if is_built_in && name == named::SET_READ {
             let answer = cx.with_scratch(|_, [scratch, ..]| named::read_set(&request, scratch, &mut self.payload))?;
             return Ok(answer.into());

@@ -63,6 +63,15 @@ impl Problem {
     /// This node is leaving the cluster or was removed from it.
     pub(crate) const REMOVED: Self = Self::unavailable(WriteError::REMOVED);
 
+    pub(super) const UNEXPECTED_TTL: Self =
+        Self::malformed("this request does not take a ttl; use kv_write for a key that expires");
+    pub(super) const UNEXPECTED_MEMBERS: Self =
+        Self::malformed("this request does not take members; use the HTTP API of the service to wait for replicas");
+
+    const fn malformed(text: &'static str) -> Self {
+        Self::Own { code: Self::MALFORMED_REQUEST, text }
+    }
+
     const fn unavailable(text: &'static str) -> Self {
         Self::Own { code: Self::TEMPORARILY_UNAVAILABLE, text }
     }
@@ -71,13 +80,12 @@ impl Problem {
     // Inlined, so that a board links only the messages of the causes that its caller leaves to this function.
     #[inline(always)]
     pub(crate) fn of_rejected_change(error: WriteError, limits: &Limits) -> Self {
-        let malformed = |text| Self::Own { code: Self::MALFORMED_REQUEST, text };
         match error {
             WriteError::Full(bound) => Self::Full(bound),
             WriteError::ClockAhead | WriteError::EndOfTime => Self::EndOfTime,
-            WriteError::Overflow => malformed("the result would overflow its integer type"),
+            WriteError::Overflow => Self::malformed("the result would overflow its integer type"),
             WriteError::TooLong | WriteError::InvalidEntry => {
-                malformed("no data type accepts the change, or it is too long")
+                Self::malformed("no data type accepts the change, or it is too long")
             }
             // A local change goes to this node's own row.
             WriteError::Row(_) | WriteError::Impostor => Self::Full(Bound::Rows(limits.rows)),

@@ -121,7 +121,7 @@ impl<S: Application> Member<S> {
         let mut cx = Context { engine, now };
         let answered = match (message.kind, message.type_name) {
             (Some(kind), _) => protocol.handle(kind, message, &mut cx),
-            (None, Some(name)) => protocol.handle_own(name, line, &mut cx),
+            (None, Some(name)) => protocol.handle_own(name, message, line, &mut cx),
             (None, None) => Err(invalid_type_error(message)),
         };
 

@@ -78,6 +78,8 @@ names! {
         Old = "old",
         Turn = "turn",
         Data = "data",
+        Ttl = "ttl",
+        Members = "members",
     }
 }
 

@@ -295,6 +295,33 @@ fn read_follows_the_workload_option() {
 }
 
 #[test]
+fn a_write_rejects_a_ttl_or_members_that_it_would_ignore() {
+    let mut node = Node::start(1, &[]);
+    for write in [
+        r#""type":"write","key":"k","value":1"#,
+        r#""type":"bench_write","key":"k","value":1"#,
+        r#""type":"kv_delete","key":"k""#,
+        r#""type":"kv_merge","entries":{"k":{"value":1,"ts":1}}"#,
+        r#""type":"txn","txn":[["w","k",1]]"#,
+        r#""type":"counter_add","counter":"c","delta":1"#,
+        r#""type":"counter_delete","counter":"c""#,
+        r#""type":"set_add","set":"s","element":1"#,
+        r#""type":"set_remove","set":"s","element":1"#,
+        r#""type":"set_delete","set":"s""#,
+    ] {
+        node.expect_error(&format!(r#"{write},"ttl":1"#), 12, &["ttl", "kv_write"]);
+        node.expect_error(&format!(r#"{write},"members":2"#), 12, &["members"]);
+    }
+    node.expect_error(r#""type":"kv_write","key":"k","value":1,"ttl":1,"members":2"#, 12, &["members"]);
+    node.expect_error(r#""type":"kv_merge","entries":{"k":{"value":1,"ts":1,"ttl":1}}"#, 12, &["ttl"]);
+    assert_eq!(node.ask(r#""type":"bench_report""#).integer("keys_stored"), 0);
+
+    assert_eq!(node.ask(r#""type":"write","key":"k","value":1,"ttl":null,"members":null"#).kind(), "write_ok");
+    // Other implementations limit the hops of a value with this field.
+    assert_eq!(node.ask(r#""type":"broadcast","message":1,"ttl":3"#).kind(), "broadcast_ok");
+}
+
+#[test]
 fn every_workload_starts_and_echoes() {
     for workload in ["broadcast", "g-set", "g-counter", "pn-counter", "kv", "echo", "unique-ids", "txn-rw-register"] {
         let mut node = Node::start(1, &["--workload", workload]);
