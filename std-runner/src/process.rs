@@ -63,7 +63,7 @@ impl<S: Application> Process<S> {
         self.node.handle_timeout(now);
         self.transmit(now)?;
         self.stdio.flush(&mut self.node)?;
-        self.warnings.log_refusals(&mut self.node);
+        Warnings::log_refusals(&mut self.node);
         self.warnings.log_incarnation(&self.node)
     }
 
@@ -160,7 +160,7 @@ impl<S: Application> Process<S> {
             );
         }
 
-        self.warnings.log_refusals(&mut self.node);
+        Warnings::log_refusals(&mut self.node);
         let Stats { lines, errors_sent, gossip_messages_sent, gossip_messages_received, .. } = self.node.stats();
         tracing::info!(lines, errors_sent, gossip_messages_sent, gossip_messages_received, "end of input");
         self.stdio.flush(&mut self.node)

@@ -3,7 +3,7 @@
 use std::io;
 
 use rumormill_core::data_type::Application;
-use rumormill_core::{Malformed, Member, Node, Now, Rejected, Skipped};
+use rumormill_core::{Malformed, Node, Now, Rejected, Skipped};
 
 use crate::explanation::{EXAMPLE, TOO_LONG, explain, without_mark};
 use crate::report::RateLimit;
@@ -15,21 +15,13 @@ pub(crate) struct Warnings {
     incarnation: u64,
     /// Whether the example of a first line has been logged.
     has_logged_example: bool,
-    /// Whether the hint to pass `--workload` has been logged.
-    has_logged_guess: bool,
     /// Whether a peer with the other protocol has been logged.
     has_logged_split: bool,
 }
 
 impl Warnings {
     pub(crate) fn new(incarnation: u64) -> Self {
-        Self {
-            limit: RateLimit::default(),
-            incarnation,
-            has_logged_example: false,
-            has_logged_guess: false,
-            has_logged_split: false,
-        }
+        Self { limit: RateLimit::default(), incarnation, has_logged_example: false, has_logged_split: false }
     }
 
     /// Logs a rejected line. Before `init`, retries without a byte order mark and logs an example for the user.
@@ -82,16 +74,8 @@ impl Warnings {
         self.limit.log(TOO_LONG, b"");
     }
 
-    /// Logs each full table once, and the first `read` whose workload was unknown.
-    pub(crate) fn log_refusals(&mut self, node: &mut Node<impl Application>) {
-        if !self.has_logged_guess && node.member().is_some_and(Member::has_guessed_workload) {
-            self.has_logged_guess = true;
-            tracing::warn!(
-                "a read arrived before the workload was known, and was answered as in broadcast. Other workloads need \
-                 --workload g-counter, pn-counter or g-set, or the variable RUMORMILL_WORKLOAD"
-            );
-        }
-
+    /// Logs each full table once.
+    pub(crate) fn log_refusals(node: &mut Node<impl Application>) {
         while let Some(bound) = node.poll_refusal() {
             tracing::warn!("refused, capacity exceeded (logged only once): {bound}");
         }

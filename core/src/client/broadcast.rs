@@ -198,9 +198,16 @@ fn merge_with_scratch<S: Application>(
     Ok(merged)
 }
 
+/// Checks that the `element` of an `add` is valid, and fits into the set.
+pub(super) fn check_element<S: Application>(message: &Message<'_>, cx: &mut Context<'_, S>) -> Result<(), Problem> {
+    message.scalar(Key::Element)?;
+    let element = message.get(Key::Element).into_iter();
+    cx.with_scratch(|cx, [scratch, ..]| check_capacity(element, Key::Element, cx, scratch))
+}
+
 /// Checks that all values of a list are valid, and that the new ones fit into the set.
-fn check_capacity<S: Application>(
-    list: Items<'_>,
+fn check_capacity<'t, S: Application>(
+    list: impl Iterator<Item = Token<'t>>,
     key: Key,
     cx: &Context<'_, S>,
     scratch: &mut impl Text,

@@ -63,6 +63,8 @@ impl Problem {
     /// This node is leaving the cluster or was removed from it.
     pub(crate) const REMOVED: Self = Self::unavailable(WriteError::REMOVED);
 
+    pub(super) const UNKNOWN_WORKLOAD: Self =
+        Self::unavailable("the workload is not known until this node has data; retry, or set --workload");
     pub(super) const UNEXPECTED_TTL: Self =
         Self::malformed("this request does not take a ttl; use kv_write for a key that expires");
     pub(super) const UNEXPECTED_MEMBERS: Self =

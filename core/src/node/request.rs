@@ -120,7 +120,7 @@ impl<S: Application> Member<S> {
         let Some(protocol) = protocol.as_deref_mut() else { return Err(Problem::UnknownType) };
         let mut cx = Context { engine, now };
         let answered = match (message.kind, message.type_name) {
-            (Some(kind), _) => protocol.handle(kind, message, &mut cx),
+            (Some(kind), _) => protocol.handle(kind, message, line, &mut cx),
             (None, Some(name)) => protocol.handle_own(name, message, line, &mut cx),
             (None, None) => Err(invalid_type_error(message)),
         };

@@ -124,8 +124,7 @@ impl Kind {
     pub const fn fields(self) -> &'static [Key] {
         match self {
             Self::Broadcast => &[Key::Message],
-            Self::Read
-            | Self::Generate
+            Self::Generate
             | Self::GossipStats
             | Self::GossipRound
             | Self::Digest
@@ -139,7 +138,7 @@ impl Kind {
             Self::Replicate => &[Key::PCounters, Key::NCounters, Key::Data, Key::Digest, Key::Sum, Key::Incarnation],
             Self::Add => &[Key::Element, Key::Delta],
             Self::Write | Self::BenchWrite => &[Key::Key, Key::Value],
-            Self::KvRead | Self::KvDelete => &[Key::Key],
+            Self::Read | Self::KvRead | Self::KvDelete => &[Key::Key],
             Self::Echo => &[Key::Echo],
             Self::Init => &[Key::NodeId, Key::NodeIds],
             Self::Join | Self::Remove => &[Key::NodeId],

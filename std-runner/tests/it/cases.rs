@@ -138,25 +138,6 @@ fn replicate_is_merged_and_not_answered() {
 }
 
 #[test]
-fn a_read_before_the_workload_is_known_names_the_option_once() {
-    let hints = |args: &[&str], requests: &[&str]| {
-        let mut node = Node::start(1, args);
-        for request in requests {
-            node.ask(request);
-        }
-        node.finish().stderr.matches("--workload g-counter").count()
-    };
-    let read = r#""type":"read""#;
-    let add = r#""type":"add","delta":1"#;
-
-    assert_eq!(hints(&[], &[read, read, add, read]), 1);
-    assert_eq!(hints(&[], &[add, read]), 0);
-    assert_eq!(hints(&[], &[r#""type":"topology","topology":{}"#, read]), 0);
-    assert_eq!(hints(&["--workload", "g-counter"], &[read]), 0);
-    assert_eq!(hints(&["--workload", "broadcast"], &[read]), 0);
-}
-
-#[test]
 fn configure_causes_no_gossip_on_an_idle_node() {
     let lines = answers(&conversation("tuning/01.in.jsonl"));
     assert_eq!(lines.len(), 2, "{lines:#?}");

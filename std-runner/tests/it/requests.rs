@@ -1043,16 +1043,15 @@ fn a_read_with_a_key_returns_its_value_and_counts_as_a_read() {
 }
 
 #[test]
-fn other_workloads_ignore_the_key_of_a_read() {
-    let read = r#""type":"read","key":"x""#;
-    assert_eq!(Node::start(1, &["--workload", "g-counter"]).ask(read).integer("value"), 0);
+fn every_workload_honours_the_key_of_a_read() {
+    for options in [&[][..], &["--workload", "g-counter"], &["--workload", "broadcast"]] {
+        let mut node = Node::start(1, options);
+        node.ask(r#""type":"write","key":"x","value":7"#);
+        node.ask(r#""type":"add","delta":3"#);
+
+        assert_eq!(node.ask(r#""type":"read","key":"x""#).integer("value"), 7, "{options:?}");
+        node.expect_error(r#""type":"read","key":"y""#, 20, &[]);
+    }
+
     assert_eq!(Node::start(1, &[]).ask(r#""type":"read","key":null"#).raw("messages"), "[]");
-
-    let mut node = Node::start(1, &[]);
-    node.ask(r#""type":"add","delta":3"#);
-    assert_eq!(node.ask(read).integer("value"), 3);
-
-    let mut node = Node::start(2, &[]);
-    node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":42}}"#);
-    assert_eq!(node.ask(read).raw("messages"), "[42]");
 }

@@ -75,8 +75,9 @@ fn vectors_include_past_epochs_for_possibly_foreign_peers() {
 fn foreign_counter_values_determine_the_read_workload() {
     for (name, expected) in [("n1@1", "value"), ("n9", "messages")] {
         let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
-        // A change by the embedding program does not determine the meaning of `read`.
+        // With both kinds of data, the state does not determine the meaning of `read`.
         one.update(Change::Add(5));
+        one.update(Change::Broadcast(Value::Int(1)));
         one.line(&format!(
             r#"{{"src":"n2","dest":"n1","body":{{"type":"replicate","p_counters":{{"{name}":5}},"n_counters":{{}}}}}}"#
         ));

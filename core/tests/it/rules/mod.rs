@@ -8,6 +8,7 @@ mod inputs;
 mod members;
 mod messages;
 mod trust;
+mod workloads;
 
 use std::collections::BTreeSet;
 
