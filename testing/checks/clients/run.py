@@ -185,6 +185,8 @@ def main():
     for pattern in patterns:
         if "no example" not in pattern[2][2] and not any(fits(body, pattern) for body in problems):
             wrong.append(f"no example of the error {pattern[2][0]} {pattern[2][1]}")
+    if subprocess.run([ROOT / "benches/scripts/requests_cost.py", "--check"]).returncode:
+        wrong.append("the benchmark does not time exactly the requests of the page")
     if wrong:
         sys.exit("docs/reference/maelstrom.md and binary differ:\n" + "\n\n".join(wrong))
     print(f"{examples} requests of docs/reference/maelstrom.md and its cases are answered as they say")
