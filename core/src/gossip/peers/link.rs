@@ -58,12 +58,21 @@ pub(in crate::gossip) struct Link {
     /// The messages sent since the link entered its state, or since the last answer.
     attempts: u8,
     state: LinkState,
+    /// The last tick to the peer requested an answer, and the peer has not been heard since.
+    pub(in crate::gossip) is_asked: bool,
 }
 
 impl Link {
     /// A link that has not been tried.
-    pub(super) const NEW: Self =
-        Self { heard_at: NEVER, sent_at: NEVER, sent_key: 0, unanswered: 0, attempts: 0, state: LinkState::Unknown };
+    pub(super) const NEW: Self = Self {
+        heard_at: NEVER,
+        sent_at: NEVER,
+        sent_key: 0,
+        unanswered: 0,
+        attempts: 0,
+        state: LinkState::Unknown,
+        is_asked: false,
+    };
 
     pub(in crate::gossip) const fn state(&self) -> LinkState {
         self.state
@@ -98,6 +107,7 @@ impl Link {
         self.attempts = 0;
         self.unanswered = 0;
         self.heard_at = now;
+        self.is_asked = false;
     }
 
     /// A message from the peer to another member has arrived. That does not prove that the peer hears this node.

@@ -304,10 +304,25 @@ fn a_tick_goes_only_to_peers_that_are_not_known_to_agree() {
 #[test]
 fn an_identical_tick_repeats_after_500_ms_requesting_a_reply() {
     let mut bench = bench(2, &[]);
-    bench.change(0, None, Lane::Tick);
+    bench.change(1, Some(1), Lane::Tick);
     let ticked: Vec<_> = bench.run(700).into_iter().filter(|message| message.lane == Some(Lane::Tick)).collect();
     assert_eq!(times(&ticked), [100, 600]);
     assert_eq!((ticked[0].want, ticked[1].want), (Want::Nothing, Want::Reply));
+}
+
+#[test]
+fn a_writer_requests_an_acknowledgement_once_its_additions_pause() {
+    let mut bench = bench(2, &[]);
+    let add_and_tick = |bench: &mut Bench<Rumor<Small>>| {
+        bench.change(0, None, Lane::Tick);
+        Vec::from_iter(bench.run(100).iter().map(|message| message.want))
+    };
+
+    assert_eq!(add_and_tick(&mut bench), [Want::Reply], "an idle writer should ask immediately");
+    assert_eq!(add_and_tick(&mut bench), [Want::Nothing], "a writer under load should not ask");
+
+    let after_pause: Vec<Want> = bench.run(100).iter().map(|message| message.want).collect();
+    assert_eq!(after_pause, [Want::Reply]);
 }
 
 #[test]
@@ -325,7 +340,7 @@ fn the_next_tick_is_timed_from_the_previous_tick() {
 #[test]
 fn consecutive_ticks_go_to_different_peers() {
     let mut bench = bench(4, &[]);
-    bench.change(0, None, Lane::Tick);
+    bench.change(1, Some(1), Lane::Tick);
     let mut ticked = bench.run(400);
     ticked.retain(|message| message.lane == Some(Lane::Tick));
     assert_eq!((receivers(&ticked), times(&ticked)), (std::vec![1, 2, 3], std::vec![100, 100, 200]));

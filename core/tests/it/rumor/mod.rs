@@ -1,6 +1,7 @@
 //! The default strategy, `rumor`.
 
 mod catch_up;
+mod counter;
 mod large_clusters;
 mod missing;
 mod rare_changes;
