@@ -105,6 +105,24 @@ fn a_metrics_token_sees_no_names() {
 }
 
 #[test]
+fn a_set_that_exceeds_the_payload_is_read_whole() {
+    let node = Node::start("n1", &[]);
+    // These take 600 kB, and the service's payload has 512 KiB.
+    let elements: Vec<String> = (0..4_000).map(|number| format!("{number:0150}")).collect();
+    for batch in elements.chunks(500) {
+        let add = |element| json!({"type": "set_add", "set": "s", "element": element, "msg_id": 1});
+        let lines = batch.iter().map(|element| json!({"src": "c1", "dest": "n1", "body": add(element)}).to_string());
+        assert_eq!(node.status("POST", "/lines", &Vec::from_iter(lines).join("\n")), 200);
+    }
+
+    let reply = line(&node, json!({"type": "set_read", "set": "s"}));
+
+    let mut read: Vec<String> = serde_json::from_value(reply["value"].clone()).unwrap();
+    read.sort_unstable();
+    assert!(read == elements, "{} elements", read.len());
+}
+
+#[test]
 fn a_line_with_an_unsupported_ttl_or_members_is_rejected() {
     let node = Node::start("n1", &[]);
     for (request, part) in [
