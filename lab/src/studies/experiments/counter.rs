@@ -16,8 +16,6 @@ use crate::report::text::{grouped, ms, plural, ratio};
 use crate::settings::{Micros, Settings};
 
 const LIMIT_MS: f64 = 1_000.0;
-/// A node learns of convergence up to this much later, plus two round trips.
-const TOLERANCE_MS: f64 = 700.0;
 const MAX_DELTA: i64 = 10;
 /// The plot starts this long before the last increment.
 const PLOT_LEAD_MS: f64 = 500.0;
@@ -78,15 +76,15 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     .checked())
 }
 
-fn audit_gossip_status(run: &Observation, figures: &Figures) -> Vec<String> {
+pub(super) fn audit_gossip_status(run: &Observation, figures: &Figures) -> Vec<String> {
     let reads = reads_by_node(run);
     let last_read = |node: usize| reads[node].last()?.reply["value"].as_f64().map(Measurement::exact);
     let mut audited = run.compare("gossip_status", "local_value", last_read);
 
     // No node can know of convergence before it happens, which the lab sees up to one round of polls late.
     let late_ms = figures.reported_ms - figures.observed_ms;
-    let delay_ms = run.settings.latency_us as f64 / 1e3;
-    let tolerance = if late_ms < 0.0 { 2.0 * poll_round_ms(&run.settings) } else { TOLERANCE_MS + 4.0 * delay_ms };
+    // The news has to travel back, which may take as long again.
+    let tolerance = if late_ms < 0.0 { 2.0 * poll_round_ms(&run.settings) } else { figures.observed_ms };
     if figures.observed_ms.is_finite() {
         audited.push(Deviation { field: "convergence_ms", error: late_ms, tolerance });
     }

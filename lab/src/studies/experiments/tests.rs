@@ -110,7 +110,20 @@ fn counter_convergence_matches_the_true_time_and_the_reported_one() {
         println!("seed {seed}: true {true_ms}, observed {observed_ms}, reported {reported_ms}");
         assert_eq!(increments, 1_000);
         assert!((0.0..=POLL_MS).contains(&(observed_ms - true_ms)));
-        assert!((-POLL_MS..=700.0).contains(&(reported_ms - observed_ms)));
+        assert!((-POLL_MS..=300.0).contains(&(reported_ms - observed_ms)));
+    }
+}
+
+#[test]
+fn a_convergence_time_is_right_up_to_twice_the_observed_one() {
+    let settings = Settings { time_limit_us: SECOND, ..settings(Workload::PnCounter, 0) };
+    let run = counter::observe(&settings, &simulated(Config::default())).unwrap();
+    let mut figures = counter::Figures::of(&run);
+
+    for (factor, grade) in [(1.9, "is right in"), (2.1, "differs from the lab's measurement in")] {
+        figures.reported_ms = factor * figures.observed_ms;
+        let audits = counter::audit_gossip_status(&run, &figures);
+        assert!(audits[0].contains(&format!("{grade} convergence_ms")), "{audits:?}");
     }
 }
 
