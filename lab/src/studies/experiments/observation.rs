@@ -180,6 +180,8 @@ fn run_one_request(
     Observation::new(Bench::repeating(brief, Vec::new()), std::iter::once(probe), driver)
 }
 
+const TEMPORARILY_UNAVAILABLE: i64 = 11;
+
 fn is_rejected(Sample { reply, .. }: &Sample) -> bool {
     reply["type"] == "error" && reply["code"] != NO_SUCH_KEY
 }
@@ -238,8 +240,11 @@ impl Observation {
 
     /// The worst thing that the nodes did wrong, if any.
     pub(super) fn mistake(&self) -> Option<String> {
-        // A node may reject the final probes.
-        let rejected = self.samples.iter().find(|sample| sample.probe.at_us != Micros::MAX && is_rejected(sample));
+        // A node may reject the final probes, and put off a `read`, as one does that has yet to learn the workload.
+        let is_put_off =
+            |sample: &Sample| sample.probe.kind == "read" && sample.reply["code"] == TEMPORARILY_UNAVAILABLE;
+        let may_reject = |sample: &Sample| sample.probe.at_us == Micros::MAX || is_put_off(sample);
+        let rejected = self.samples.iter().find(|sample| is_rejected(sample) && !may_reject(sample));
         let rejected = rejected
             .map(|Sample { probe, reply, .. }| format!("n{} rejected {}: {}.", probe.node, probe.kind, reply["text"]));
         self.failure().map(Diagnostic::scoped).or(rejected).map(|text| printable(&text))
