@@ -130,6 +130,21 @@ fn no_read_gets_the_reply_of_another_workload() {
 }
 
 #[test]
+fn a_value_behind_a_gap_does_not_reveal_the_workload() {
+    let mut one = One::new(Config::default(), &[]);
+    one.join("n1", &["n1", "n2"]);
+    let read = line("n1", json!({"type": "read"}));
+
+    // The missing first change could be the mark of `g-set`.
+    one.receive("n2", r#""inc":1,"data":[["n2@1",1,20]]"#);
+    assert_eq!(one.values(), 1);
+    assert_eq!(one.line(&read).unwrap()["body"]["code"], TEMPORARILY_UNAVAILABLE);
+
+    one.receive("n2", r#""inc":1,"data":[["n2@1",0,10]]"#);
+    assert_eq!(one.line(&read).unwrap()["body"]["messages"], json!([20, 10]));
+}
+
+#[test]
 fn a_rejected_element_leaves_no_trace() {
     let mut one = One::new(Config::default(), &[]);
     one.join("n1", &["n1"]);
