@@ -27,18 +27,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0xc4e3907cef8d28ce,
+    0x0b0736216c370646,
     0x0149862a812ddf12,
-    0x5c96e52cacc1ae90,
-    0x16cfb2d7cf8ad5a6,
+    0x0af8c13db24dd2b7,
+    0xc482fbc6440dc98c,
     0x744ed77db055a48e,
-    0xc89f1f9fea851f59,
-    0x88fc20dba0886169,
+    0xb2fa830035fb421c,
+    0x7f7f52b7856cf5e1,
     0x7e90eef019b87c43,
-    0xdd4111756ea0bec8,
-    0xf1f3fe945f1ba8be,
-    0x98b4083f131506bc,
-    0xd5ce951e8b2244ab,
+    0x24185446e53c9a74,
+    0x0f55d4123426e457,
+    0xa98e975624a63cbf,
+    0xae3410bf3d90bfb3,
 ];
 
 /// FNV-1a.

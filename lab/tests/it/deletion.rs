@@ -40,11 +40,13 @@ fn findings(schedule: &str, keys: usize, has_keyspace: bool, strategy: Strategy)
 }
 
 #[test]
-fn down_member_fills_the_store_only_in_the_plain_map() {
+fn down_member_fills_the_store_only_beyond_the_space_of_tombstones_in_the_plain_map() {
     for strategy in Strategy::ALL {
-        let plain = findings(MEMBER_DOWN, 128, PLAIN_MAP, strategy);
+        assert_eq!(findings(MEMBER_DOWN, 128, PLAIN_MAP, strategy), "", "{strategy:?}");
+
+        let plain = findings(MEMBER_DOWN, 48, PLAIN_MAP, strategy);
         assert!(plain.contains("capacity: A full store rejected"), "{strategy:?}: {plain}");
-        assert_eq!(findings(MEMBER_DOWN, 128, KEYSPACE, strategy), "", "{strategy:?}");
+        assert_eq!(findings(MEMBER_DOWN, 48, KEYSPACE, strategy), "", "{strategy:?}");
     }
 }
 

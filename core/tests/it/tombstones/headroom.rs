@@ -136,6 +136,7 @@ fn a_store_grows_to_five_times_its_capacity_and_the_space_of_tombstones_only_wit
     for (store_headroom, stored) in [(true, (5 + 4) * KEYS), (false, KEYS)] {
         let mut options = options(10, Strategy::Rumor, Filling::Keys);
         options.store_headroom = store_headroom;
+        options.keeps_tombstones = store_headroom;
         let mut sim = Sim::with_options(10, 1, CALM, options);
         fill(&mut sim, Filling::Keys);
 
