@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Access, Handle, REQUEST_TIMEOUT};
-use crate::replica::{Command, MALFORMED_REQUEST, NOT_SUPPORTED, Queue, TEMPORARILY_UNAVAILABLE};
+use crate::replica::{Command, NOT_SUPPORTED, Queue, TEMPORARILY_UNAVAILABLE};
 
 /// What a request does. This decides its queue, and when and from whom it is accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,10 +20,7 @@ enum Effect {
     Probe,
     ReadsStatus,
     ReadsData,
-    /// Changes the broadcast set or the counter.
     WritesData,
-    /// Changes keys, named counters or named sets.
-    WritesKeys,
     Other,
 }
 
@@ -32,9 +29,8 @@ fn effect(kind: &str) -> Option<Effect> {
         "members" | "stats" | "echo" => Effect::Probe,
         "gossip_status" | "gossip_stats" | "bench_report" | "bench_stats" => Effect::ReadsStatus,
         "read" | "digest" | "kv_read" | "counter_read" | "set_read" => Effect::ReadsData,
-        "broadcast" | "add" | "gossip_sync" | "digest_sync" => Effect::WritesData,
-        "write" | "txn" | "kv_write" | "kv_delete" | "kv_merge" | "counter_add" | "counter_delete" | "set_add"
-        | "set_remove" | "set_delete" => Effect::WritesKeys,
+        "broadcast" | "add" | "gossip_sync" | "digest_sync" | "write" | "txn" | "kv_write" | "kv_delete"
+        | "kv_merge" | "counter_add" | "counter_delete" | "set_add" | "set_remove" | "set_delete" => Effect::WritesData,
         "init" | "topology" | "join" | "leave" | "remove" | "configure" | "generate" | "gossip" | "replicate"
         | "gossip_round" | "bench_write" => Effect::Other,
         _ => return None,
@@ -57,10 +53,6 @@ struct Body<'a> {
     #[serde(borrow, default)]
     in_reply_to: Option<&'a RawValue>,
     #[serde(borrow, default)]
-    ttl: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    members: Option<&'a RawValue>,
-    #[serde(borrow, default)]
     txn: Option<&'a RawValue>,
 }
 
@@ -75,21 +67,6 @@ impl Body<'_> {
             kind => matches!(effect(kind), Some(Effect::Probe | Effect::ReadsStatus | Effect::ReadsData)),
         };
         if is_read { Queue::Reads } else { Queue::Writes }
-    }
-
-    /// The core ignores unknown fields, as Maelstrom requires. A client of the service would rely on these two.
-    fn reject_ignored_fields(&self) -> Result<(), Refusal> {
-        let is_key_write = |kind| effect(kind) == Some(Effect::WritesKeys);
-        let text = match self.kind.as_deref() {
-            Some(kind) if self.ttl.is_some() && kind != "kv_write" && is_key_write(kind) => {
-                format!("{kind} does not take a ttl; use kv_write for a key that expires")
-            }
-            Some(kind) if self.members.is_some() && is_key_write(kind) => {
-                format!("{kind} does not take members; use the HTTP API to wait for replicas")
-            }
-            _ => return Ok(()),
-        };
-        Err(Refusal { code: MALFORMED_REQUEST, text })
     }
 }
 
@@ -158,7 +135,7 @@ impl Handle {
                 let approval = Box::pin(self.status().approve_leave(REQUEST_TIMEOUT)).await;
                 admitted = approval.map_err(|text| Refusal { code: TEMPORARILY_UNAVAILABLE, text });
             }
-            if let Err(Refusal { code, text }) = request.reject_ignored_fields().and(admitted) {
+            if let Err(Refusal { code, text }) = admitted {
                 let reply = request.msg_id.map(|in_reply_to| ErrorReply { code, text, in_reply_to });
                 return Reply::Known(reply.and_then(|reply| serde_json::to_vec(&reply).ok()));
             }
@@ -183,7 +160,7 @@ impl Handle {
         let access = match effect(kind) {
             Some(Effect::Probe) => return Ok(()),
             Some(Effect::ReadsStatus | Effect::ReadsData) => Access::Read,
-            Some(Effect::WritesData | Effect::WritesKeys | Effect::Other) | None => Access::Write,
+            Some(Effect::WritesData | Effect::Other) | None => Access::Write,
         };
         self.admit(access).map_err(|error| Refusal { code: error.code().unwrap_or_default(), text: error.to_string() })
     }
@@ -216,7 +193,7 @@ fn body_of(line: &[u8]) -> Option<Body<'_>> {
 #[cfg(feature = "http")]
 pub(crate) fn is_data_request(line: &[u8]) -> bool {
     let effect = body_of(line).and_then(|body| effect(&body.kind?));
-    matches!(effect, Some(Effect::ReadsData | Effect::WritesData | Effect::WritesKeys))
+    matches!(effect, Some(Effect::ReadsData | Effect::WritesData))
 }
 
 fn is_client_id(json: &str) -> bool {
