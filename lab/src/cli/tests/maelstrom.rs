@@ -139,6 +139,39 @@ fn a_step_without_a_value_is_malformed_for_maelstrom_too() {
     assert_contains(&result_file("short", "report.html"), &["would reject the reply"]);
 }
 
+/// A set that only n0 stores. The other nodes pass each request on, and n0 answers the client.
+const ONE_OWNER: &str = r#"
+import json, sys
+seen = []
+def send(dest, body): print(json.dumps({"src": me, "dest": dest, "body": body}), flush=True)
+for message in map(json.loads, sys.stdin):
+    me, body = message["dest"], message["body"]
+    kind, client = body["type"], body.get("client", message["src"])
+    if me != "n0" and kind in ("broadcast", "read"):
+        send("n0", {**body, "client": client})
+        continue
+    if kind == "broadcast": seen.append(body["message"])
+    more = {"messages": seen} if kind == "read" else {}
+    send(client, {"type": kind + "_ok", "in_reply_to": body["msg_id"], **more})
+"#;
+
+#[test]
+fn a_node_may_answer_a_client_that_asked_another_node() {
+    let output = run("direct", "challenge 3b", ONE_OWNER);
+
+    assert!(output.ends_with("Gossip Glomers 3b: passed"), "{output}");
+}
+
+#[test]
+fn a_reply_from_both_nodes_is_a_second_reply() {
+    let acknowledges = r#"if kind == "broadcast": send(client, {"type": "broadcast_ok", "in_reply_to": body["msg_id"]})
+        continue"#;
+
+    let output = run("both", "challenge 3b", &ONE_OWNER.replace("continue", acknowledges));
+
+    assert!(output.ends_with("but n0 replied to a request a second time"), "{output}");
+}
+
 /// A node that counts in a file with its own name, which `init` resets. `id` is the Python expression of its ids. The
 /// node exits as soon as another process has changed the count, so that the test does not depend on a race.
 fn node_with_a_file(id: &str) -> String {
