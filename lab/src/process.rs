@@ -9,6 +9,7 @@ mod cause;
 mod clocks;
 pub(crate) mod conversation;
 mod examine;
+mod folders;
 mod stalls;
 mod stderr;
 mod stdin;
@@ -36,6 +37,7 @@ use crate::trace::Trace;
 use cause::Cause;
 use clocks::Clocks;
 use examine::{Silent, watch};
+use folders::Folders;
 use stalls::StallDetector;
 use stderr::Stderr;
 use stdin::Stdin;
@@ -82,6 +84,10 @@ impl Program {
 
 /// Where logs and progress go during a run.
 pub struct Output<'a> {
+    /// The user's working directory, as an absolute path.
+    pub origin: &'a Path,
+    /// An existing folder, as an absolute path, in which the nodes get a working directory and a temporary one.
+    pub results: &'a Path,
     /// An existing folder for the nodes' stderr: `n0.log`, `n1.log`, …
     pub logs: &'a Path,
     /// The parent of the nodes' data directories, if nodes have disks.
@@ -159,6 +165,7 @@ struct Processes<'a, 'b> {
     to_lab: SyncSender<Line>,
     next_number: u64,
     clocks: Option<Clocks>,
+    folders: Folders,
     /// Messages that are buffered until the clients start, because logged times are relative to that moment.
     early: Vec<(Micros, String)>,
     /// When the clients started.
@@ -193,6 +200,7 @@ fn run_with<'a, 'b>(
         Some(_) | None => None,
     };
     let mut processes = Processes {
+        folders: Folders::create(output.origin, output.results)?,
         program,
         output,
         children: (0..nodes).map(|_| None).collect(),
@@ -398,7 +406,8 @@ impl Processes<'_, '_> {
         let log_from = fs::metadata(self.log(node))?.len();
 
         let program = self.program.of(node);
-        let mut command = Command::new(&program.path);
+        let mut command = Command::new(self.output.origin.join(&program.path));
+        self.folders.configure(&mut command);
         let data = self.data_dir(node);
         match &data {
             Some(data) => {
@@ -416,7 +425,7 @@ impl Processes<'_, '_> {
         let folder = data.unwrap_or_default();
         let (stdin, reader) = Stdin::open()?;
         let mut child = command
-            .args(program.args.iter().map(|arg| with_folder(arg, &folder)))
+            .args(program.args.iter().map(|arg| self.folders.resolve(with_folder(arg, &folder))))
             // A separate process group keeps Ctrl-C from the nodes, and lets the lab kill their child processes.
             .process_group(0)
             .stdin(reader)

@@ -10,15 +10,13 @@
 //! 3. `Screen::report` prints the verdict of `Report::lead`, which calls [`Challenge::failure`].
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::SystemTime;
 
 use clap::Args;
 
 use super::candidate::{Candidate, Selection, select};
-use super::node_files::Search;
 use super::output::{print, rows, width};
 use super::test::{self, Tested};
 use super::{End, fresh_seed, interrupt, parse, this_command_with};
@@ -111,10 +109,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let named = screen.reservation.as_ref().map(|reservation| reservation.diagnostic.rule);
     screen.notes.sort_by_key(|note| (note.severity, Some(note.rule) == named));
     let notes: String = screen.notes.iter().flat_map(|note| &note.lines).flat_map(|line| [line, "\n"]).collect();
-    let mut verdict = passed(screen.reservation.as_ref());
-    if screen.has_overlap_failed {
-        verdict += " (with the runs in turn; an overlapping run failed, see above)";
-    }
+    let verdict = passed(screen.reservation.as_ref());
     print(&format!("\n{notes}{}\n{}Gossip Glomers {id}: {verdict}\n", screen.files, screen.built_in))?;
     Ok(End::Valid)
 }
@@ -196,38 +191,10 @@ impl Runner<'_> {
         Ok((runs.collect::<Result<_, _>>()?, failed_early.into_inner()))
     }
 
-    /// A file of the nodes through which parallel runs may have disturbed each other.
-    fn find_shared_file(&self, runs: &[Tested], since: SystemTime) -> Option<PathBuf> {
-        let is_interrupted = self.stop.load(Ordering::Relaxed) > 0;
-        if runs.len() == 1 || is_interrupted {
-            return None;
-        }
-
-        let results = runs.iter().map(|tested| &*tested.folder).collect();
-        Search { nodes: self.settings.nodes, since, results }.find()
-    }
-
-    fn has_failed(&self, tested: &Tested) -> bool {
-        self.part.failure(&tested.report("", Some(self.part))).is_some()
-    }
-
     /// Runs schedules in parallel, and reports them in order, up to the first failure.
     fn run_batch(&self, batch: &[Schedule], screen: &mut Screen) -> Result<End, String> {
-        let started = SystemTime::now();
-        let (mut runs, failed_early) = self.run_together(batch)?;
+        let (runs, failed_early) = self.run_together(batch)?;
         let was_aborted = |schedule: &Schedule| failed_early.is_some_and(|name| name != schedule.name);
-
-        let failed = runs.iter().zip(batch).position(|(run, schedule)| !was_aborted(schedule) && self.has_failed(run));
-        if let Some(at) = failed
-            && let Some(file) = self.find_shared_file(&runs, started)
-        {
-            // The file may be innocent and the mistake rare, so the failure is kept and shown.
-            let tested = runs.remove(at);
-            runs.into_iter().for_each(discard);
-            test::save(&tested, &self.test.run, Some(self.part))?;
-            screen.report_overlap(self.part, batch[at].name, &tested, &file)?;
-            return self.run_batches(batch, 1, screen);
-        }
 
         let mut end = End::Valid;
         for (mut tested, schedule) in runs.into_iter().zip(batch) {
@@ -324,8 +291,6 @@ struct Screen {
     command: String,
     /// The line before the verdict, if the user gave no program.
     built_in: String,
-    /// Whether a run has failed before the runs were repeated in turn. That failure may be real.
-    has_overlap_failed: bool,
 }
 
 impl Screen {
@@ -367,22 +332,6 @@ impl Screen {
         let height = MAX_ROWS.saturating_sub(self.printed_rows + rows(&end, width));
         self.print(&format!("{}\n{end}", brief(&report, &lead, width, height).join("\n")))?;
         Ok(lead.validity.into())
-    }
-
-    /// Prints the failure of a run that may have shared `file` with the parallel ones.
-    fn report_overlap(&mut self, part: &Challenge, schedule: &str, tested: &Tested, file: &Path) -> Result<(), String> {
-        self.has_overlap_failed = true;
-
-        let report = tested.report("", Some(part));
-        let failure = printable(&format!("With {schedule}: failed. {}", report.lead().reason));
-        let overlap = printable(&format!(
-            "The runs overlapped and may have shared {}, so they now take turns. Unless your nodes read that file, \
-             this failure is real.",
-            file.display()
-        ));
-
-        let [failure, overlap] = [failure, overlap].map(|text| wrap(&text, width().into()).join("\n"));
-        self.print(&format!("{failure}\n{}{overlap}\n", test::report_line(tested, Some(part))))
     }
 
     fn add_note(&mut self, report: &Report<'_>, diagnostic: &Diagnostic) {

@@ -14,7 +14,6 @@ mod interrupt;
 mod log_node;
 mod maelstrom;
 mod new;
-mod node_files;
 mod options;
 mod output;
 mod replay;

@@ -393,16 +393,20 @@ fn run_in(
     messages: Option<&mut BufWriter<File>>,
     progress: &mut dyn FnMut(&Progress) -> Go,
 ) -> io::Result<(Settings, History, Trace)> {
-    let logs = folder.join(LOGS);
+    // Absolute paths, because the processes have another working directory.
+    let results = fs::canonicalize(folder)?;
+    let logs = results.join(LOGS);
     fs::create_dir_all(&logs)?;
-    // An absolute path, because a process may use a different working directory.
-    let data = fs::canonicalize(folder)?.join("data");
+    let data = results.join("data");
     let data = bench.settings().has_disks.then_some(&*data);
 
     let messages = messages.map(|messages| messages as &mut dyn io::Write);
     let faketime = process::faketime();
     let faketime = faketime.as_deref();
-    host::run_processes(bench, program, &mut Output { logs: &logs, data, faketime, show_stderr, messages, progress })
+    let origin = host::current_dir()?;
+    let mut output =
+        Output { origin: &origin, results: &results, logs: &logs, data, faketime, show_stderr, messages, progress };
+    host::run_processes(bench, program, &mut output)
 }
 
 /// With `--shrink`, searches for the fewest events that reproduce the failure.

@@ -21,8 +21,8 @@ pub(super) fn is_terminal() -> bool {
 }
 
 /// The test's own folder stands in for the working directory, which all tests share.
-pub(super) fn shared_folders() -> Vec<PathBuf> {
-    vec![super::tests::path("")]
+pub(super) fn current_dir() -> io::Result<PathBuf> {
+    Ok(super::tests::path(""))
 }
 
 pub(super) fn stdout() -> impl Write {

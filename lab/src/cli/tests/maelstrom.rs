@@ -172,16 +172,16 @@ fn a_reply_from_both_nodes_is_a_second_reply() {
     assert!(output.ends_with("but n0 replied to a request a second time"), "{output}");
 }
 
-/// A node that counts in a file with its own name, which `init` resets. `id` is the Python expression of its ids. The
-/// node exits as soon as another process has changed the count, so that the test does not depend on a race.
-fn node_with_a_file(id: &str) -> String {
+/// A node that counts in a file with its own name, which `init` resets. `folder` and `id` are Python expressions.
+/// The node exits as soon as another process has changed the count, so that the test does not depend on a race.
+fn node_with_a_file(folder: &str, id: &str) -> String {
     let source = r#"
 import json, os, sys
 for message in map(json.loads, sys.stdin):
     me, body = message["dest"], message["body"]
     reply = {"type": body["type"] + "_ok", "in_reply_to": body["msg_id"]}
     if body["type"] == "init":
-        file, count = os.open(f"FOLDER{me}.count", os.O_RDWR | os.O_CREAT), 0
+        file, count = os.open(f"{FOLDER}/{me}.count", os.O_RDWR | os.O_CREAT), 0
     else:
         assert int(os.pread(file, 12, 0)) == count
         count += 1
@@ -189,46 +189,62 @@ for message in map(json.loads, sys.stdin):
     os.pwrite(file, b"%012d" % count, 0)
     print(json.dumps({"src": me, "dest": message["src"], "body": reply}), flush=True)
 "#;
-    source.replace("ID", id).replace("FOLDER", path("").to_str().unwrap())
+    source.replace("ID", id).replace("FOLDER", folder)
 }
 
 #[test]
 #[ignore = "slow; the gate runs it"]
-fn a_node_with_a_file_of_its_own_passes_because_its_runs_take_turns() {
-    let output = run("file", "challenge 2", &node_with_a_file("f'{me}-{count}'"));
+fn overlapping_runs_share_no_file_in_the_working_directory_or_the_temporary_one() {
+    // An earlier run has left these files.
+    fs::write(path("n0.count"), "old").unwrap();
+    fs::write(path("n1.count"), "old").unwrap();
 
-    assert_contains(&output, &["The runs overlapped and may have shared n", ".count, so they now take turns"]);
-    let verdict = "Gossip Glomers 2: passed (with the runs in turn; an overlapping run failed, see above)";
-    assert!(output.ends_with(verdict), "{output}");
+    for folder in ["'.'", "os.environ['TMPDIR']"] {
+        let output = run("file", "challenge 2", &node_with_a_file(folder, "f'{me}-{count}'"));
+
+        assert!(output.ends_with("Gossip Glomers 2: passed"), "{folder}: {output}");
+    }
+    assert_eq!(fs::read_to_string(path("n0.count")).unwrap(), "old");
 }
 
 #[test]
-fn a_wrong_node_with_a_file_of_its_own_still_fails() {
-    // The ids repeat only after the short run without faults.
-    let output = run("file", "challenge 2", &node_with_a_file("f'{me}-{count % 200}'"));
+fn a_failure_stays_whatever_files_have_changed() {
+    // The ids repeat only after the short run without faults, and only while the user's folder has no n0.state.
+    let folder = format!("'{}'", path("").display());
+    let source = node_with_a_file("'.'", "f'{me}-{count % period}'").replace(
+        "        count += 1\n",
+        &format!(
+            "        count += 1
+        if count == 1: period = 10**9 if os.path.exists({folder} + 'n0.state') else 200
+        if count == 201: [open({folder} + f'n{{node}}.state', 'w').close() for node in range(3)]\n"
+        ),
+    );
 
-    assert_contains(&output, &["so they now take turns", "issued twice", "Gossip Glomers 2: not passed"]);
+    let (status, output) = run_with_status("foreign", "challenge 2", &source);
+
+    assert!(path("n0.state").exists());
+    assert_eq!(status, ExitCode::from(1), "{output}");
+    assert_contains(&output, &["issued twice", "Gossip Glomers 2: not passed"]);
 }
 
 #[test]
-fn a_failure_that_is_repeated_in_turn_keeps_its_finding_and_its_report() {
-    let writes = format!("open(f'{}{{me}}.txt', 'w').close()\n        init, peers =", path("").display());
+fn relative_paths_reach_the_users_files_and_new_files_stay_in_the_results() {
+    fs::create_dir(path("settings")).unwrap();
+    fs::write(path("settings/greeting"), "hello").unwrap();
+    fs::write(path("lockstep.py"), source_of("lockstep.py")).unwrap();
+    let copies = "open('copy', 'w').write(open('settings/greeting').read())\nseen = []";
+    for script in ["node.py", "n1.py"] {
+        fs::write(path(script), FLOOD.replace("seen = []", copies)).unwrap();
+    }
+    let through_parent = format!("../{}/node.py", path("").file_name().unwrap().display());
 
-    let output = run("kept", "challenge 3c", &FLOOD.replace("init, peers =", &writes));
+    for script in ["node.py", "./node.py", "n1.py", &through_parent] {
+        let options = "--node-count 1 --time-limit 0.1 --write-share 1 --seed 0 --results @relative";
+        let (status, output) = lab(&format!("test {options} --bin @python3 -- -IS lockstep.py {script}"));
 
-    let (overlapping, in_turn) = output.split_once("so they now take turns").unwrap();
-    let finding = between(overlapping, ": failed. ", " Report: ");
-    let report = between(overlapping, "Report: ", " ");
-    assert_contains(finding, &["values never reached"]);
-    assert!(path(report).exists() && !in_turn.contains(report), "{output}");
-}
-
-#[test]
-fn an_old_file_of_a_node_repeats_no_run() {
-    fs::write(path("n0.count"), "0").unwrap();
-    fs::write(path("n1.count"), "0").unwrap();
-
-    let output = run("old", "challenge 3c", FLOOD);
-
-    assert!(output.contains("3c: not passed") && !output.contains("take turns"), "{output}");
+        assert_eq!(status, ExitCode::SUCCESS, "{script}: {output}");
+        let left: Vec<_> = fs::read_dir(path("relative/latest/work")).unwrap().flatten().collect();
+        assert!(left.len() == 1 && result_file("relative", "work/copy") == "hello", "{left:?}");
+    }
+    assert!(!path("copy").exists() && path("settings/greeting").exists());
 }
