@@ -7,7 +7,8 @@ use crate::check::testing::Run;
 use crate::diagnostic::Event;
 use crate::history::{Answer, Call, Doubt, Micro, Outcome};
 use crate::judgement::Validity;
-use crate::settings::Workload;
+use crate::settings::{Settings, Workload};
+use crate::sim;
 
 #[test]
 fn empty_run_is_unknown_in_every_workload() {
@@ -103,4 +104,52 @@ fn the_evidence_of_a_diverged_key_is_its_write_and_its_final_reads() {
     }
     let events: Vec<Event> = run.diagnostic("final-state").evidence.events.iter().map(|(event, _)| *event).collect();
     assert_eq!(events, [Event::Request(0), Event::Reply(2), Event::Reply(3)]);
+}
+
+/// The answer of a node that acknowledges changes and never applies them.
+fn without_effect(answer: &Answer) -> Answer {
+    match answer {
+        Answer::Elements(_) => Answer::Elements(Vec::new().into()),
+        Answer::Total(_) => Answer::Total(0),
+        Answer::Value(..) => Answer::Missing,
+        Answer::Messages(_) => Answer::Messages(Vec::new()),
+        Answer::Offsets(_) => Answer::Offsets(Vec::new()),
+        Answer::Txn(steps) => {
+            let mut buffer = std::collections::BTreeMap::new();
+            let mut steps = steps.clone();
+            for step in &mut steps {
+                match step {
+                    Micro::Write(key, value) => _ = buffer.insert(*key, *value),
+                    Micro::Read(key, value) => *value = buffer.get(key).copied(),
+                }
+            }
+            Answer::Txn(steps)
+        }
+        Answer::Done | Answer::Echo(_) | Answer::Id(_) | Answer::Stamp(_) | Answer::Missing | Answer::Offset(_) => {
+            answer.clone()
+        }
+    }
+}
+
+#[test]
+fn acknowledged_changes_without_an_effect_are_a_mistake_in_every_workload() {
+    let has_state = |workload: &&Workload| ![Workload::Echo, Workload::UniqueIds].contains(workload);
+    for &workload in Workload::value_variants().iter().filter(has_state) {
+        let settings = Settings { workload, nodes: 2, concurrency: 2, rate: 30.0, ..Settings::default() };
+        let config = rumormill_core::Config { workload: Some(workload.of_node()), ..Default::default() };
+        let mut done = sim::run(settings, &sim::Program { config, ..Default::default() }).unwrap();
+        let has_mistake = |done: &sim::Simulated| {
+            let judgement = super::judge(&done.settings, &done.history, &done.trace);
+            judgement.validity == Validity::Invalid || judgement.findings.iter().any(|found| found.mistake.is_some())
+        };
+        assert!(!has_mistake(&done), "{workload:?}");
+
+        for op in &mut done.history.ops {
+            if let Outcome::Ok { answer } = &mut op.outcome {
+                *answer = without_effect(answer);
+            }
+        }
+
+        assert!(has_mistake(&done), "{workload:?}");
+    }
 }

@@ -57,6 +57,52 @@ fn a_pass_of_a_store_that_forgets_every_write_says_so() {
     assert!(last_line(&output).ends_with("rules, but no read ever returned a written value"), "{output}");
 }
 
+/// A store in which a transaction reads its own writes. `commit` is the Python statement that applies them.
+fn buffering_store(commit: &str) -> String {
+    let handler = format!(
+        "elif kind == 'txn':
+        buffer = {{}}
+        for step in body['txn']:
+            if step[0] == 'w': buffer[step[1]] = step[2]
+            else: step[2] = buffer.get(step[1], store.get(step[1]))
+        {commit}
+        more = dict(txn=body['txn'])"
+    );
+    flood_with(&handler).replace("seen = []", "store = {}")
+}
+
+#[test]
+fn a_store_whose_acknowledged_writes_have_no_effect_does_not_pass_plainly() {
+    let command = "test -w txn-rw-register --node-count 1 --rate 100 --time-limit 2";
+    for (commit, is_wrong) in [
+        ("pass", true),
+        ("store = buffer | store", true),
+        ("store = buffer or store", true),
+        ("store |= buffer", false),
+    ] {
+        let (_, output) = run_with_status("effect", command, &buffering_store(commit));
+
+        let has_reservation = last_line(&output).contains("But acknowledged writes had no effect on");
+        assert_eq!(has_reservation, is_wrong, "{commit}: {output}");
+    }
+}
+
+#[test]
+fn a_log_whose_committed_offsets_never_advance_does_not_pass_plainly() {
+    let command = "test -w kafka --node-count 1 --concurrency 4 --rate 500 --time-limit 1";
+    let keeps_highest = "commits |= {key: max(at, commits.get(key, at)) for key, at in body['offsets'].items()}";
+    for (commit, is_wrong) in
+        [("commits = body['offsets'] | commits", true), ("commits |= body['offsets']", false), (keeps_highest, false)]
+    {
+        let source = log_with_empty_lists().replace("commits.update(body['offsets'])", commit);
+
+        let (_, output) = run_with_status("commits", command, &source);
+
+        let has_reservation = last_line(&output).ends_with("did not advance the committed offsets");
+        assert_eq!(has_reservation, is_wrong, "{commit}: {output}");
+    }
+}
+
 #[test]
 fn nodes_whose_writes_hang_fail_without_faults_and_get_a_warning_under_partitions() {
     let stops = "    if body['type'] == 'broadcast' and len(seen) >= 10: continue\n    kind, more =";

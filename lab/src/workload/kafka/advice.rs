@@ -1,15 +1,15 @@
-//! Checks that committed offsets are listed, that offsets follow real time across clients, and that a poll starts at
+//! Checks that committed offsets are listed and advance, that offsets follow real time across clients, and that a poll starts at
 //! the requested offset.
 //!
 //! Maelstrom checks none of this, and the findings are only warnings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::records::Records;
 use crate::check::Found;
 use crate::check::words::count;
 use crate::diagnostic::{Diagnostic, Example};
-use crate::history::{Answer, Call, Op};
+use crate::history::{Answer, Call, Op, Phase};
 use crate::settings::{Micros, SECOND};
 
 /// The time allowed for a commit to reach all nodes.
@@ -68,38 +68,66 @@ impl Highest {
     }
 }
 
-/// The commits of one key.
-#[derive(Default)]
-struct Commits {
-    /// When each acknowledged commit completed, and its offset.
-    acknowledged: Vec<(Micros, i64)>,
-    offsets: BTreeSet<i64>,
+/// A request to commit one key.
+#[derive(Clone, Copy)]
+struct Commit<'a> {
+    op: &'a Op,
+    offset: i64,
 }
 
-impl Commits {
+impl Commit<'_> {
+    /// Whether every node must know of the commit by this time.
+    fn is_due_at(&self, at_us: Micros) -> bool {
+        self.op.answer().is_some() && self.op.completed_us + COMMIT_PROPAGATION_US < at_us
+    }
+
+    /// Whether the commit replaces an earlier one, both in a log that keeps the highest offset and in one that keeps
+    /// the latest.
+    fn replaces(&self, earlier: &Self) -> bool {
+        let is_same_node = self.op.node == earlier.op.node && earlier.op.completed_us < self.op.invoked_us;
+        let follows = earlier.op.answer().is_some() && (is_same_node || earlier.is_due_at(self.op.invoked_us));
+        follows && self.offset > earlier.offset
+    }
+}
+
+/// The commits of one key.
+#[derive(Default)]
+struct Commits<'a>(Vec<Commit<'a>>);
+
+impl<'a> Commits<'a> {
+    fn of_offset(&self, offset: i64) -> impl Iterator<Item = &Commit<'a>> {
+        self.0.iter().filter(move |commit| commit.offset == offset)
+    }
+
     /// The highest offset that every node must know of by this time.
     fn due_at(&self, at_us: Micros) -> Option<i64> {
-        let due = self.acknowledged.iter().filter(|(completed_us, _)| completed_us + COMMIT_PROPAGATION_US < at_us);
-        due.map(|(_, offset)| *offset).max()
+        self.0.iter().filter(|commit| commit.is_due_at(at_us)).map(|commit| commit.offset).max()
+    }
+
+    /// A commit that `listing` should have shown, because each commit of the listed `offset` had been replaced.
+    fn missed_by(&self, listing: &Op, offset: i64) -> Option<&Commit<'a>> {
+        let mut missed = None;
+        for listed in self.of_offset(offset).filter(|listed| listed.op.invoked_us <= listing.completed_us) {
+            let later = self.0.iter().rfind(|later| later.is_due_at(listing.invoked_us) && later.replaces(listed));
+            missed = Some(later?);
+        }
+        missed
     }
 }
 
 /// Checks that `list_committed_offsets` returns the committed offsets.
 fn check_committed(records: &Records<'_>, found: &mut Found) {
-    let mut commits: BTreeMap<u64, Commits> = BTreeMap::new();
+    let mut commits: BTreeMap<u64, Commits<'_>> = BTreeMap::new();
     let ops = || records.view.history.ops.iter();
     for op in ops() {
         let Call::Commit(offsets) = &op.call else { continue };
         for (key, offset) in offsets {
-            let known = commits.entry(*key).or_default();
-            known.offsets.insert(*offset);
-            if op.answer().is_some() {
-                known.acknowledged.push((op.completed_us, *offset));
-            }
+            commits.entry(*key).or_default().0.push(Commit { op, offset: *offset });
         }
     }
 
     let mut forgotten = Vec::new();
+    let mut outdated = Vec::new();
     let mut invented = Vec::new();
     let mut placeholders = Vec::new();
     for op in ops() {
@@ -115,7 +143,14 @@ fn check_committed(records: &Records<'_>, found: &mut Found) {
                 continue;
             };
 
-            if known.is_none_or(|known| !known.offsets.contains(offset)) {
+            if must_be_current(records, op)
+                && let Some(missed) = known.and_then(|known| known.missed_by(op, *offset))
+            {
+                let place = records.place(op);
+                let text = format!("k{key} at {offset} by {place}, although {} had been committed", missed.offset);
+                outdated.push(Example::of(text, [op.index, missed.op.index]));
+            }
+            if known.is_none_or(|known| known.of_offset(*offset).next().is_none()) {
                 let is_due = known.and_then(|known| known.due_at(op.invoked_us)).is_some();
                 let is_placeholder = !is_due && precedes_all_messages(records, *key, *offset);
                 let list = if is_placeholder { &mut placeholders } else { &mut invented };
@@ -129,6 +164,11 @@ fn check_committed(records: &Records<'_>, found: &mut Found) {
         warning.wrong_results("`list_committed_offsets` omitted a committed offset");
     }
 
+    let what = "`list_committed_offsets` showed an offset that a later commit had replaced";
+    if let Some(warning) = warn("outdated-commit", what, outdated, found) {
+        warning.wrong_results("acknowledged commits did not advance the committed offsets");
+    }
+
     // Many correct solutions list a placeholder for a key without a commit. It makes no consumer skip a message.
     let is_wrong = !invented.is_empty();
     invented.append(&mut placeholders);
@@ -138,6 +178,14 @@ fn check_committed(records: &Records<'_>, found: &mut Found) {
     {
         warning.wrong_results(what);
     }
+}
+
+/// Whether no fault can have kept a commit from the node that answers a listing.
+fn must_be_current(records: &Records<'_>, listing: &Op) -> bool {
+    let view = records.view;
+    let has_recovered =
+        listing.phase != Phase::Main && view.trace.healed_us + COMMIT_PROPAGATION_US < listing.invoked_us;
+    view.trace.faults.is_empty() || (has_recovered && view.settings.faults.has_only_partitions())
 }
 
 /// Whether an offset is lower than that of every message of a key, such as -1, or 0 in a log that starts at 1.

@@ -15,6 +15,8 @@ const REASSIGN_PERIOD: u32 = 64;
 const ASSIGN_UNSEEN_PERIOD: u32 = 3;
 /// The mean number of seconds between a client's crashes. Its successor has no keys.
 const CRASH_INTERVAL_S: f64 = 30.0;
+/// The keys whose commits are listed at the end. They are few, because a node may ask a service for each in turn.
+const INSPECTED_KEYS: usize = 8;
 
 /// All clients, and what they know of the logs.
 #[derive(Debug)]
@@ -136,7 +138,13 @@ impl Calls for Readers {
         self.highest.iter().any(is_behind).then(|| self.poll(client))
     }
 
+    /// Lists the committed offsets that have advanced furthest. During the load, clients rarely list a key after its
+    /// commits have had time to spread.
     fn inspection(&self) -> Vec<Call> {
-        Vec::new()
+        let mut keys: Vec<u64> = self.polled.keys().copied().collect();
+        keys.sort_by_key(|key| std::cmp::Reverse(self.polled[key]));
+        keys.truncate(INSPECTED_KEYS);
+
+        if keys.is_empty() { Vec::new() } else { vec![Call::Committed(keys)] }
     }
 }

@@ -224,3 +224,32 @@ fn an_uncommitted_offset_is_a_mistake_unless_it_precedes_all_messages() {
     assert!(listing(1).clause("kafka").is_some(), "a consumer would skip the first message");
     assert!(after_commit.clause("kafka").is_some(), "the placeholder hides a commit");
 }
+
+/// A run in which k3 is committed as (node, millisecond, offset), and n0 lists offset 0 after 10 s.
+fn listing_zero_after(commits: &[(usize, u64, i64)]) -> Run {
+    let mut run = run(&["S a0", "S b1", "P a0 b1"]);
+    run.settings.nodes = 2;
+    for &(node, at_ms, offset) in commits {
+        run.ok(node, at_ms, at_ms + 5, Call::Commit(vec![(3, offset)]), Answer::Done);
+    }
+    run.ok(0, 10_000, 10_001, Call::Committed(vec![3]), Answer::Offsets(vec![(3, 0)]));
+    run
+}
+
+#[test]
+fn a_committed_offset_that_does_not_advance_qualifies_a_pass() {
+    for later in [(0, 500, 1), (1, 3_000, 1)] {
+        let run = listing_zero_after(&[(0, 400, 0), later]);
+
+        run.warns("kafka", &["a later commit had replaced", "k3 at 0 by n0", "although 1 had been committed"]);
+        assert!(run.clause("kafka").is_some());
+    }
+}
+
+#[test]
+fn a_lower_offset_may_stay_if_it_was_the_latest_or_concurrent_or_if_the_higher_is_recent() {
+    listing_zero_after(&[(0, 400, 0), (0, 500, 1), (0, 600, 0)]).is_silent("kafka");
+    listing_zero_after(&[(0, 400, 0), (0, 402, 1)]).is_silent("kafka");
+    listing_zero_after(&[(0, 400, 0), (1, 500, 1)]).is_silent("kafka");
+    listing_zero_after(&[(0, 400, 0), (0, 9_000, 1)]).is_silent("kafka");
+}

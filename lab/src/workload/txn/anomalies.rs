@@ -17,6 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cycle::{Edge, Why, cycles, show};
+use super::effects;
 use crate::check::Found;
 use crate::check::view::View;
 use crate::check::words::count;
@@ -54,6 +55,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     }
     if let Some(symptom) = describe_empty_reads(view) {
         found.warn("empty-reads", symptom).wrong_results("no read ever returned a written value");
+    } else {
+        effects::check(view, &mut found);
     }
 
     let format_cycles = |list: &[Vec<Edge>]| {

@@ -2,6 +2,7 @@
 
 mod anomalies;
 mod cycle;
+mod effects;
 mod reads;
 #[cfg(test)]
 mod tests;

@@ -230,3 +230,43 @@ fn maelstrom_checks_a_read_of_a_later_write_but_not_a_missed_own_write() {
         assert_eq!(finding["checked_by_maelstrom"], is_checked);
     }
 }
+
+/// A run of two nodes in which k1 gets the values 1 and 2, and ends with `last`. The first write goes to n0, and lasts
+/// from 100 to 105 ms.
+fn two_writes(second_node: usize, second_ms: u64, last: Micro) -> Run {
+    let mut run = Run::new(Workload::TxnRwRegister, 2);
+    for (node, at_ms, step) in
+        [(0, 100, w(1, 1)), (second_node, second_ms, w(1, 2)), (0, 20_600, last.clone()), (1, 20_600, last)]
+    {
+        let answer = vec![step];
+        run.ok(node, at_ms, at_ms + 5, asked(&answer), Answer::Txn(answer));
+    }
+    run
+}
+
+#[test]
+fn a_key_that_ends_empty_or_with_an_overwritten_value_qualifies_a_pass() {
+    for (last, ending) in [(nil(1), "k1 ended without a value"), (r(1, 1), "k1 ended with the earlier value 1")] {
+        let run = two_writes(0, 200, last);
+
+        run.warns("txn", &["k1=2 was acknowledged by n0", ending]);
+        assert_eq!(run.clause("txn").unwrap(), "acknowledged writes had no effect on 1 key");
+    }
+}
+
+#[test]
+fn either_write_may_win_if_they_overlap_or_went_to_different_nodes() {
+    two_writes(0, 200, r(1, 2)).is_silent("txn");
+    two_writes(0, 103, r(1, 1)).is_silent("txn");
+    two_writes(1, 200, r(1, 1)).is_silent("txn");
+}
+
+#[test]
+fn a_write_with_an_unknown_outcome_may_win_or_vanish() {
+    for unknown in [0, 1] {
+        let mut run = two_writes(0, 200, r(1, 1));
+        run.history.ops[unknown].outcome = Outcome::Info { why: "no reply".into() };
+
+        run.is_silent("txn");
+    }
+}
