@@ -5,6 +5,7 @@ mod clocks;
 mod journeys;
 pub(crate) mod log;
 pub(crate) mod patterns;
+pub(crate) mod repeats;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,6 +9,7 @@ use crate::history::{Call, History};
 use crate::settings::{Micros, SECOND, Settings};
 use crate::trace::Trace;
 use crate::trace::patterns::Retries;
+use crate::trace::repeats::Repeats;
 
 /// The number of messages that are parsed for their type.
 const MAX_SAMPLES: usize = 2_000;
@@ -112,11 +113,38 @@ pub(crate) fn explain_retries(settings: &Settings, trace: &Trace, value: i64) ->
     Some(Explanation { evidence: copies(value, messages.into_iter()), cause: Some(cause) })
 }
 
+/// Explains values that a node resends on a timer. The cause names the peer's handler if that never replies.
+pub(crate) fn explain_repeats(settings: &Settings, trace: &Trace, repeats: &Repeats) -> Explanation {
+    let Repeats { from, to, value, pause_us, .. } = *repeats;
+    let entries = &trace.journeys.log.entries;
+    let first = entries.iter().find(|entry| entry.message == repeats.copies.first().copied());
+    let is_request = first.is_some_and(|entry| entry.json()["msg_id"].is_i64());
+    let mut from_peer =
+        entries.iter().filter(|entry| entry.from.server() == Some(to) && entry.to.server() == Some(from));
+    let is_unanswered = is_request && from_peer.all(|entry| entry.json()["in_reply_to"].is_null());
+
+    let sender = settings.id(from);
+    let peer = settings.id(to);
+    let remedy = if is_unanswered {
+        format!("{peer} never replies to it. Acknowledge every copy, even of a known value, and then stop retrying.")
+    } else {
+        "Acknowledge every copy, even of a known value, and stop retrying once the peer has done so.".to_owned()
+    };
+    let cause = format!(
+        "{sender} sent {value} to {peer} again and again, after a pause of {:.1} s, although it had arrived. {remedy}",
+        pause_us as f64 / 1e6
+    );
+    Explanation { evidence: copies(value, repeats.copies.iter().copied()), cause: Some(cause) }
+}
+
 /// Finds a value that circles, or that a node keeps retrying.
 fn explain_forwarding_loop(settings: &Settings, trace: &Trace) -> Option<Explanation> {
     let found = trace.forwarding_loop()?;
     if let Some(retries) = explain_retries(settings, trace, found.value) {
         return Some(retries);
+    }
+    if let Some(repeats) = trace.endless_repeats() {
+        return Some(explain_repeats(settings, trace, &repeats));
     }
 
     let crossings = on_link(trace, found.from, found.to).filter(|at| trace.journeys.carried(*at, found.value));
