@@ -143,7 +143,9 @@ fn report(
     let example = missing::explain(view, *node, values, last_reads[*node].map(|read| sets(view).reads[read].op));
 
     let hint = view.recovery_hint();
-    let list = examples(nodes.into_iter().map(|(node, values)| {
+    let list = examples(nodes.into_iter().map(|(node, mut values)| {
+        // The value that the evidence follows is listed first.
+        values.sort_by_key(|value| Some(*value) != example.evidence.value);
         let what = count(values.len(), "acknowledged value");
         let silent = view.never_synced_hint(node);
         format!("{} {how} {what} ({}){silent}", view.node(node), examples(values.iter().map(i64::to_string)))

@@ -69,19 +69,24 @@ fn explain_value(
     evidence.events.extend(read.map(|read| (Event::Reply(read), format!("without {value}"))));
     let route = |node| spread.hops(node).into_iter().rev().map(|hop| Event::Message(hop.message));
 
-    // The value arrived, here or at another node, and was not stored.
-    let mut nodes = std::iter::once(node).chain(spread.reached.keys().copied());
-    if let Some(ignored) = nodes.find_map(|node| explain_ignored(view, learning, &spread, node, value)) {
+    // The value arrived here, and was not stored.
+    if spread.reached.contains_key(&node) {
+        let ignored = explain_ignored(view, learning, &spread, node, value).unwrap_or_default();
         return Some(Explanation { evidence: evidence.supported_by(ignored.evidence).with(route(node)), ..ignored });
     }
-    if spread.reached.contains_key(&node) {
-        return Some(Explanation::without_cause(evidence.with(route(node))));
+
+    // Another node ignored the value, and so did not forward it.
+    if let Some(ignored) =
+        spread.reached.keys().find_map(|other| explain_ignored(view, learning, &spread, *other, value))
+    {
+        let cause = ignored.cause.map(|cause| format!("{value} did not get to {}. {cause}", view.node(node)));
+        return Some(Explanation { evidence: evidence.supported_by(ignored.evidence), cause });
     }
 
     // The value did not arrive: either the network dropped it, or no node sent it.
     let drops = find_drops(&spread, node);
     let cause = if let Some(last) = drops.last() {
-        let dropped = explain_dropped(view, learning, &drops, last, value);
+        let dropped = explain_dropped(view, learning, &drops, last, node, value);
         evidence.events.extend(dropped.evidence.events);
         evidence = evidence.with(route(last.from));
         dropped.cause
@@ -110,8 +115,16 @@ fn find_drops(spread: &Spread<'_>, node: usize) -> Vec<Carrier> {
     drops
 }
 
-/// Shows the last attempts. The cause is known if a partition dropped them all, and healed after the `last` one.
-fn explain_dropped(view: &View<'_>, learning: &Learning, drops: &[Carrier], last: &Carrier, value: i64) -> Explanation {
+/// Shows the last attempts to bring a value to `node`, or to a node in between. The cause is known if a partition
+/// dropped them all, and healed after the `last` one.
+fn explain_dropped(
+    view: &View<'_>,
+    learning: &Learning,
+    drops: &[Carrier],
+    last: &Carrier,
+    node: usize,
+    value: i64,
+) -> Explanation {
     let last_sent_us = view.trace.messages[last.message].sent_us;
     let is_partition_to_blame = drops.iter().all(|carrier| carrier.end == End::Cut);
     let heal = if is_partition_to_blame {
@@ -122,15 +135,24 @@ fn explain_dropped(view: &View<'_>, learning: &Learning, drops: &[Carrier], last
 
     let attempts = drops.iter().rev().take(MAX_ATTEMPTS).map(|carrier| Event::Message(carrier.message));
     let evidence = Evidence::default().with(heal.map(Event::Fault)).with(attempts);
-    if heal.is_none() || !sees_input(view, learning, last.to) {
+    if heal.is_none() || !sees_input(view, learning, last.to) || !sees_input(view, learning, node) {
         return Explanation::without_cause(evidence);
     }
 
-    let cause = format!(
-        "no node sent {value} to {} again after the heal. Resend on a timer, give each request a timeout, and stop \
-         only when the peer has acknowledged that value.",
-        view.node(last.to)
-    );
+    let name = view.node(node);
+    let cause = if last.to == node {
+        format!(
+            "no node sent {value} to {name} again after the heal. Resend on a timer, give each request a timeout, and \
+             stop only when the peer has acknowledged that value."
+        )
+    } else {
+        format!(
+            "no node ever sent {value} to {name}. A partition dropped it on its way to {}, and it was not resent after \
+             the heal. Resend on a timer, with a timeout for each request, until the peer acknowledges it; or compare \
+             sets periodically.",
+            view.node(last.to)
+        )
+    };
     Explanation { evidence, cause: Some(cause) }
 }
 
@@ -202,9 +224,10 @@ fn explain_unsent(view: &View<'_>, learning: &Learning, spread: &Spread<'_>, nod
 #[cfg(test)]
 mod tests {
     use crate::check::testing::Run;
+    use crate::check::view::View;
     use crate::diagnostic::{Diagnostic, Event};
     use crate::settings::Workload;
-    use crate::trace::{End, NEVER};
+    use crate::trace::{End, FaultChange, NEVER};
 
     /// n0 gets 7 and 8, and sends n1 one message in which the lab sees `visible`. n1 ends with `returned`.
     fn failure(visible: &[i64], returned: &[i64]) -> Diagnostic {
@@ -248,6 +271,31 @@ mod tests {
 
             let cause = run.diagnostic("convergence").cause.unwrap();
             assert!(cause.contains(advice), "{cause}");
+        }
+    }
+
+    #[test]
+    fn the_cause_is_about_the_node_of_the_symptom_even_if_the_value_was_lost_on_its_way_to_another() {
+        for (end, loss) in [(End::Cut, "A partition dropped it on its way to n1"), (End::Arrived, "n1 received 8, but")]
+        {
+            // n2 gets 7 from n0, so the lab can read the messages. 8 is sent only to n1.
+            let mut run = Run::new(Workload::Broadcast, 3);
+            run.add(0, 100, 101, 7);
+            run.add(0, 100, 101, 8);
+            run.trace.arrivals.insert(8, vec![101_000, if end == End::Arrived { 103_000 } else { NEVER }, NEVER]);
+            run.send(102, (0, 2), r#"{"message":7}"#, End::Arrived);
+            run.send(103, (0, 1), r#"{"message":8}"#, end);
+            run.fault(5_000, FaultChange::Heal);
+            run.read(1, 20_000, 20_001, &[]);
+            let read = run.read(2, 20_000, 20_001, &[7]);
+
+            let view = View::new(&run.settings, &run.history, &run.trace);
+            let example = super::explain(&view, 2, &[8], Some(read));
+
+            let cause = example.cause.unwrap();
+            let (first_sentence, rest) = cause.split_once(". ").unwrap();
+            assert!(example.text.contains("never reached n2"), "{}", example.text);
+            assert!(first_sentence.contains('8') && first_sentence.ends_with(" n2") && rest.contains(loss), "{cause}");
         }
     }
 
