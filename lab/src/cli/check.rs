@@ -175,7 +175,7 @@ fn details(case: &Case, played: &Played, has_passed: bool) -> Vec<String> {
     }
 
     if played.matched == case.expected.len() {
-        lines.extend(played.unanswered.iter().take(MAX_LINES).map(|request| format!("  no reply to: {request}")));
+        lines.extend(played.unanswered.values().take(MAX_LINES).map(|request| format!("  no reply to: {request}")));
         lines.extend(more(played.unanswered.len()));
     }
 

@@ -1,5 +1,6 @@
 //! Plays a sample conversation with one process.
 
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io::{self, PipeReader, Read as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
@@ -14,7 +15,7 @@ use super::cause::Cause;
 use super::stdin::Stdin;
 use super::{DATA_DIR, LOG_SEARCH_BYTES, Program, StdoutEvent, TICK, read_lines, signal_group, wait_briefly};
 use crate::bench::is_message;
-use crate::samples::{Case, answers, differences, is_same_reply};
+use crate::samples::{Case, Exchange, differences, is_same_reply};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node gets this long to correct a wrong reply, to answer its input before its stdin is closed, and to crash on an
@@ -44,8 +45,12 @@ pub(crate) struct Played {
     pub non_messages: usize,
     /// Why no further line was awaited, if one is missing.
     pub ended: String,
-    /// The requests of clients that got no reply.
-    pub unanswered: Vec<Value>,
+    /// The requests of clients that got no reply, by their position among the requests.
+    pub unanswered: BTreeMap<usize, Value>,
+    /// The keys of `unanswered` for each exchange, in order.
+    open: HashMap<Exchange, VecDeque<usize>>,
+    /// For each exchange, the position of the last expected line that belongs to it.
+    last_listed: HashMap<Exchange, usize>,
     /// A crash, or an unexpected error "not supported".
     pub failure: Option<String>,
     pub has_exited: bool,
@@ -53,13 +58,29 @@ pub(crate) struct Played {
 }
 
 impl Played {
+    fn new(case: &Case, timeout: Duration) -> Self {
+        let mut played = Self { ended: format!("within {} ms", timeout.as_millis()), ..Self::default() };
+        for (at, request) in case.requests().into_iter().enumerate() {
+            played.open.entry(Exchange::of_request(&request)).or_default().push_back(at);
+            played.unanswered.insert(at, request);
+        }
+
+        let listed = case.expected.iter().enumerate();
+        played.last_listed = listed.filter_map(|(at, line)| Some((Exchange::of_reply(line)?, at))).collect();
+        played
+    }
+
+    /// Removes and returns the first unanswered request of an exchange.
+    fn take_request(&mut self, exchange: &Exchange) -> Option<Value> {
+        let at = self.open.get_mut(exchange)?.pop_front()?;
+        self.unanswered.remove(&at)
+    }
+
     /// Records a line of the node. Returns whether it is a wrong version of the next expected line.
     fn record_line(&mut self, case: &Case, text: &[u8]) -> bool {
         let line: Value = serde_json::from_slice(text).unwrap_or_default();
-        let mut request = None;
-        if let Some(at) = self.unanswered.iter().position(|request| answers(&line, request)) {
-            request = Some(self.unanswered.remove(at));
-        }
+        let exchange = Exchange::of_reply(&line);
+        let request = exchange.as_ref().and_then(|exchange| self.take_request(exchange));
 
         let expected = &case.expected[self.matched..];
         if expected.first().is_some_and(|expected| differences("", Some(expected), Some(&line)).is_empty()) {
@@ -67,13 +88,14 @@ impl Played {
             return false;
         }
 
-        let listed = expected.iter().position(|expected| is_same_reply(expected, &line));
-        if listed.is_none() && line["body"]["type"] == "error" && line["body"]["code"] == NOT_SUPPORTED {
+        let last_listed = exchange.and_then(|exchange| self.last_listed.get(&exchange));
+        let is_listed = last_listed.is_some_and(|at| *at >= self.matched);
+        if !is_listed && line["body"]["type"] == "error" && line["body"]["code"] == NOT_SUPPORTED {
             let kind = request.as_ref().map_or("a message".to_owned(), |request| request["body"]["type"].to_string());
             self.failure.get_or_insert(format!("the node answered {kind} with error 10, not supported"));
         }
 
-        let is_wrong_version = listed == Some(0);
+        let is_wrong_version = expected.first().is_some_and(|expected| is_same_reply(expected, &line));
         if is_wrong_version {
             // The report needs this line more than the last of the others.
             self.others.truncate(MAX_OTHER_LINES - 1);
@@ -81,7 +103,7 @@ impl Played {
         let is_message = is_message(text);
         self.non_messages += usize::from(!is_message);
         let text = String::from_utf8_lossy(&text[..text.len().min(MAX_OTHER_BYTES)]).into_owned();
-        self.others.push(OtherLine { text, is_unlisted_reply: request.is_some() && listed.is_none(), is_message });
+        self.others.push(OtherLine { text, is_unlisted_reply: request.is_some() && !is_listed, is_message });
         self.others.truncate(MAX_OTHER_LINES);
         self.other_count += 1;
         is_wrong_version
@@ -125,12 +147,9 @@ pub(crate) fn play(
 
     let started = Instant::now();
     let timeout = case.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let mut played = Played {
-        ended: format!("within {} ms", timeout.as_millis()),
-        unanswered: case.requests(),
-        ..Played::default()
-    };
-    let ends_with_request = case.input.last().and_then(|line| line.parse().ok()).as_ref() == played.unanswered.last();
+    let mut played = Played::new(case, timeout);
+    let last_input = case.input.last().and_then(|line| line.parse().ok());
+    let ends_with_request = last_input.as_ref() == played.unanswered.values().next_back();
     let linger = if ends_with_request { TICK } else { GRACE_PERIOD };
 
     let mut limit = timeout;

@@ -1,6 +1,7 @@
 //! Sample conversations, by which exercises are graded: lines for a node, and the lines that it must print. This
 //! module does no I/O.
 
+mod decode;
 mod loose;
 mod outline;
 mod page;
@@ -43,8 +44,23 @@ pub(crate) struct Page {
     pub skipped: Vec<usize>,
 }
 
-pub(crate) fn answers(line: &Value, request: &Value) -> bool {
-    line["dest"] == request["src"] && line["body"]["in_reply_to"] == request["body"]["msg_id"]
+/// Identifies a request and its reply.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Exchange {
+    client: String,
+    msg_id: String,
+}
+
+impl Exchange {
+    pub(crate) fn of_request(request: &Value) -> Self {
+        Self { client: request["src"].to_string(), msg_id: request["body"]["msg_id"].to_string() }
+    }
+
+    /// `None` if the line is not a reply.
+    pub(crate) fn of_reply(line: &Value) -> Option<Self> {
+        let msg_id = &line["body"]["in_reply_to"];
+        (!msg_id.is_null()).then(|| Self { client: line["dest"].to_string(), msg_id: msg_id.to_string() })
+    }
 }
 
 /// Whether a line answers the same request as the expected one.

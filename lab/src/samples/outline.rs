@@ -1,8 +1,10 @@
 //! Decides which of a page's skipped messages were meant as the expected output of a case.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
-use super::{Case, answers};
+use super::{Case, Exchange};
 
 /// The lines of a page that are not under a heading of a case, in order, each with its number.
 #[derive(Default)]
@@ -28,9 +30,13 @@ impl Outline {
     /// Later ones are the examples of the page's text.
     pub(super) fn skipped_output(&self, case: &Case, after: usize) -> Vec<usize> {
         let input: Vec<Value> = case.input.iter().filter_map(|line| line.parse().ok()).collect();
-        let is_node = |src: &str| input.iter().any(|message| message["dest"] == src);
-        let mut open = case.requests();
-        open.retain(|request| !case.expected.iter().any(|line| answers(line, request)));
+        let nodes: HashSet<&str> = input.iter().filter_map(|message| message["dest"].as_str()).collect();
+        let is_node = |src: &str| nodes.contains(src);
+
+        let mut open: HashSet<Exchange> = case.requests().iter().map(Exchange::of_request).collect();
+        for answered in case.expected.iter().filter_map(Exchange::of_reply) {
+            open.remove(&answered);
+        }
 
         let mut skipped = Vec::new();
         let mut is_after_text = false;
@@ -43,7 +49,7 @@ impl Outline {
                 }
                 Mark::Text | Mark::NextCase => false,
                 Mark::Message(message) => {
-                    let is_new = message["body"]["in_reply_to"].is_null() || open.iter().any(|to| answers(message, to));
+                    let is_new = Exchange::of_reply(message).is_none_or(|exchange| open.contains(&exchange));
                     message["src"].as_str().is_some_and(is_node) && (is_new || !is_after_text)
                 }
                 Mark::Damaged(src) => src.as_deref().map_or(!is_after_text, is_node),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Deserializer, Value};
 
+use super::decode::decode;
 use super::loose::{self, Loose};
 use super::outline::{Mark, Outline};
 use super::{Case, Page};
@@ -21,7 +22,7 @@ enum Section {
 /// Fails on a damaged case, because skipping it could pass a wrong node.
 pub(crate) fn parse(page: &[u8]) -> Result<Page, String> {
     let mut parser = Parser { line: 1, ..Parser::default() };
-    match parser.read_page(&decode(page)) {
+    match parser.read_page(&decode(page)?) {
         Ok(()) => Ok(parser.finish()),
         Err(why) => Err(format!("line {}: {why}", parser.line)),
     }
@@ -256,39 +257,4 @@ fn timeout(line: &str) -> Option<(&str, Duration)> {
     };
     let number: f64 = time.trim_matches(|c: char| !c.is_ascii_digit()).replace(',', "").parse().ok()?;
     Some((title, Duration::try_from_secs_f64((number / per_second).min(MAX_TIMEOUT_S)).ok()?))
-}
-
-/// Converts UTF-16, which Windows writes with a byte order mark, other line ends, and HTML.
-fn decode(page: &[u8]) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&page.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
-    };
-    let text = match page {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(page).into_owned(),
-    };
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-
-    let is_html = text.trim_end().to_ascii_lowercase().ends_with("</html>");
-    if is_html { strip_html(&text) } else { text }
-}
-
-/// Replaces entities, and turns each tag into a line break unless it is inline.
-fn strip_html(text: &str) -> String {
-    let parts = text.split('<').filter_map(|part| part.split_once('>')).flat_map(|(tag, text)| {
-        let is_inline = ["span", "/span", "!--"].iter().any(|name| tag.starts_with(name));
-        [if is_inline { "" } else { "\n" }, text]
-    });
-    let entities = [
-        ("&quot;", "\""),
-        ("&#34;", "\""),
-        ("&#39;", "'"),
-        ("&#x27;", "'"),
-        ("&nbsp;", " "),
-        ("&lt;", "<"),
-        ("&gt;", ">"),
-        ("&amp;", "&"),
-    ];
-    entities.iter().fold(parts.collect(), |text: String, (entity, plain)| text.replace(entity, plain))
 }

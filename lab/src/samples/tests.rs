@@ -39,6 +39,52 @@ fn every_form_of_a_page_has_the_same_cases() {
     }
 }
 
+/// A saved page with one case. Both arguments are the HTML of an echo.
+fn html_page(sent: &str, expected: &str) -> String {
+    format!(
+        "<!DOCTYPE html>\n<html><head><title>Input</title><script>if (a < b) x = '<p>Output</p>{{}}'</script></head>\
+         <body><h3 title='a > b'>Input</h3><pre>{{&quot;echo&quot;:&quot;{sent}&quot;}}</pre>\
+         <h3>Expected Output</h3><pre>{{&quot;echo&quot;:&quot;{expected}&quot;}}</pre></body></html>"
+    )
+}
+
+/// The echo in the input and in the expected output of a page's only case.
+fn echoes(page: &[u8]) -> [Value; 2] {
+    let cases = cases(page).unwrap();
+    let [Case { input, expected, .. }] = &cases[..] else { panic!("{cases:?}") };
+    [input[0].parse::<Value>().unwrap()["echo"].clone(), expected[0]["echo"].clone()]
+}
+
+#[test]
+fn saved_html_is_read_as_a_browser_shows_it() {
+    let page = html_page("a &#x26; &eacute; &amp;lt;", "a &amp; <b>&#233;</b> &#38;<!-- > -->lt;");
+    let fragment = page.split_once("<body>").unwrap().1.replace("</body></html>", "");
+
+    for form in [
+        format!("{page}\n<!-- cached -->"),
+        format!("<!-- saved from a browser -->\n{fragment}"),
+        format!("Content-Type: text/html\n\n{page}"),
+        page.replace("&quot;", "&#x22;"),
+    ] {
+        assert_eq!(echoes(form.as_bytes()), ["a & é &lt;"; 2], "{form}");
+    }
+}
+
+#[test]
+fn tags_in_the_messages_of_a_text_page_stay() {
+    let page = "<!-- notes -->\nInput\n{\"echo\":\"<b>&amp;\"}\nOutput\n{\"echo\":\"<html>\"}\n</html>";
+
+    assert_eq!(echoes(page.as_bytes()), ["<b>&amp;", "<html>"]);
+}
+
+#[test]
+fn different_characters_stay_different_in_any_encoding() {
+    assert_eq!(echoes(b"Input\n{\"echo\":\"caf\xe9\"}\nOutput\n{\"echo\":\"caf\xe8\"}"), ["café", "cafè"]);
+
+    let lone_surrogate = [0xff, 0xfe, 0x00, 0xd8];
+    assert!(cases(&lone_surrogate).unwrap_err().contains("UTF-16 is damaged"));
+}
+
 #[test]
 fn a_damaged_case_is_refused_with_its_line() {
     for (from, to, line) in [("{\"a\":2}", "{\"a\":", "line 7:"), ("{\"b\":1}", "", "line 12:")] {

@@ -1,0 +1,90 @@
+//! Turns a saved page into the text that a browser or an editor shows.
+
+use html5gum::{DefaultEmitter, Token, Tokenizer};
+
+/// The elements that do not break a line.
+const INLINE: [&str; 24] = [
+    "a", "abbr", "b", "bdi", "big", "cite", "code", "del", "em", "font", "i", "ins", "kbd", "mark", "s", "samp",
+    "small", "span", "strong", "sub", "sup", "tt", "u", "wbr",
+];
+/// The elements whose content is not shown.
+const INVISIBLE: [&str; 5] = ["noscript", "script", "style", "template", "title"];
+
+/// Decodes the characters, unifies the line ends, and reduces HTML to its text.
+pub(super) fn decode(page: &[u8]) -> Result<String, String> {
+    // Windows writes UTF-16 with a byte order mark.
+    let text = match page {
+        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes)?,
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => from_utf8_or_latin_1(rest),
+    };
+
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    Ok(if is_html(&text) { visible_text(&text) } else { text })
+}
+
+fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+    let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+    String::from_utf16(&units).map_err(|_| "its UTF-16 is damaged; save the page again, as UTF-8".to_owned())
+}
+
+/// Reads each byte that is not UTF-8 as Latin-1. One replacement character would make different texts equal.
+fn from_utf8_or_latin_1(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text += chunk.valid();
+        text.extend(chunk.invalid().iter().copied().map(char::from));
+    }
+    text
+}
+
+fn tokens(text: &str) -> impl Iterator<Item = Token> {
+    // Without this, a `<` in a script would start a tag.
+    let mut emitter = DefaultEmitter::default();
+    emitter.naively_switch_states(true);
+    Tokenizer::new_with_emitter(text, emitter).flatten()
+}
+
+/// Whether a page starts with a tag, or a document starts on one of its lines. Messages may contain tags too, but
+/// never at the start of a line.
+fn is_html(text: &str) -> bool {
+    let starts_document = |line: &str| {
+        let start = line.trim_start().as_bytes();
+        let starts_with =
+            |tag: &str| start.get(..tag.len()).is_some_and(|start| start.eq_ignore_ascii_case(tag.as_bytes()));
+        starts_with("<!doctype html") || starts_with("<html")
+    };
+    let is_content = |token: &Token| match token {
+        Token::String(text) => !text.trim_ascii().is_empty(),
+        other => matches!(other, Token::StartTag(_)),
+    };
+
+    let may_start_with_tag = text.trim_start().starts_with('<');
+    text.lines().any(starts_document)
+        || (may_start_with_tag && matches!(tokens(text).find(is_content), Some(Token::StartTag(_))))
+}
+
+/// Keeps all white space, because a style sheet may preserve it.
+fn visible_text(html: &str) -> String {
+    let mut text = String::new();
+    let mut invisible_depth = 0_usize;
+    for token in tokens(html) {
+        let (name, is_start) = match &token {
+            Token::StartTag(tag) => (&tag.name, !tag.self_closing),
+            Token::EndTag(tag) => (&tag.name, false),
+            Token::String(content) if invisible_depth == 0 => {
+                text += &String::from_utf8_lossy(content);
+                continue;
+            }
+            _ => continue,
+        };
+
+        let name = &*String::from_utf8_lossy(name);
+        if INVISIBLE.contains(&name) {
+            invisible_depth = if is_start { invisible_depth + 1 } else { invisible_depth.saturating_sub(1) };
+        } else if invisible_depth == 0 && !INLINE.contains(&name) {
+            text.push('\n');
+        }
+    }
+    text.replace('\u{a0}', " ")
+}
