@@ -10,6 +10,7 @@ mod clocks;
 pub(crate) mod conversation;
 mod examine;
 mod folders;
+mod log_file;
 mod stalls;
 mod stderr;
 mod stdin;
@@ -17,7 +18,7 @@ mod stdin;
 pub(crate) mod testing;
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
 use std::ops::ControlFlow;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -56,7 +57,7 @@ const STDERR_INTERVAL: Duration = Duration::from_millis(20);
 const DATA_DIR: &str = "RUMORMILL_DATA_DIR";
 /// The placeholder for the data directory in arguments, for programs that do not read the variable.
 const FOLDER: &str = "{data}";
-/// How many bytes of a node's log are searched for the cause of its exit.
+/// How many bytes of a node's log are searched for an exception at a time.
 const LOG_SEARCH_BYTES: u64 = 1 << 20;
 /// The maximum number of unresponsive nodes that are diagnosed.
 const MAX_EXAMINED: usize = 16;
@@ -154,8 +155,6 @@ struct Process {
     stderr: Stderr,
     /// Whether it has printed a complete line.
     has_printed: bool,
-    /// The offset in the log at which its output starts.
-    log_from: u64,
 }
 
 struct Processes<'a, 'b> {
@@ -402,8 +401,8 @@ impl Processes<'_, '_> {
     fn start(&mut self, node: usize, settings: &Settings) -> io::Result<()> {
         self.kill(node);
 
-        let (stderr, writer) = Stderr::open(&self.log(node), self.output.show_stderr.then(|| settings.id(node)))?;
-        let log_from = fs::metadata(self.log(node))?.len();
+        let shown_as = self.output.show_stderr.then(|| settings.id(node));
+        let (stderr, writer) = Stderr::open(&self.log(node), log_file::head_bytes(settings.seats()), shown_as)?;
 
         let program = self.program.of(node);
         let mut command = Command::new(self.output.origin.join(&program.path));
@@ -438,7 +437,7 @@ impl Processes<'_, '_> {
         let number = self.next_number;
         let to_lab = self.to_lab.clone();
         thread::spawn(move || read_lines(stdout, node, number, &to_lab));
-        self.children[node] = Some(Process { child, number, stdin, stderr, has_printed: false, log_from });
+        self.children[node] = Some(Process { child, number, stdin, stderr, has_printed: false });
         Ok(())
     }
 
@@ -461,7 +460,7 @@ impl Processes<'_, '_> {
         let mut process = self.children[node].take()?;
         signal_group(&process.child, Signal::KILL);
         let status = process.child.wait().ok();
-        process.stderr.flush();
+        process.stderr.close_log();
         status
     }
 
@@ -494,12 +493,7 @@ impl Processes<'_, '_> {
 
     /// The cause of the current process's failure, according to its stderr.
     fn cause(&self, node: usize) -> Option<Cause> {
-        let process = self.children[node].as_ref()?;
-        process.stderr.flush();
-
-        let log = self.log(node);
-        let length = fs::metadata(&log).ok()?.len();
-        Cause::find(&read_window(&log, process.log_from.max(length.saturating_sub(LOG_SEARCH_BYTES)))?)
+        Cause::find(&self.children[node].as_ref()?.stderr.recent())
     }
 
     /// At the end of the run, diagnoses the running nodes that left their last requests unanswered.
@@ -513,12 +507,10 @@ impl Processes<'_, '_> {
 
         // First observe the nodes without disturbing them.
         let mut found = Vec::new();
-        let mut log_lengths = Vec::new();
         for (node, cpu) in nodes.into_iter().zip(watch(&pids)) {
             let silent =
                 Silent { cpu, cause: self.cause(node), service: bench.service_load(node), ..Silent::default() };
             found.push((node, silent));
-            log_lengths.push((node, fs::metadata(self.log(node)).map_or(0, |log| log.len())));
         }
         self.collect_output(&mut found, from_nodes, Duration::ZERO);
 
@@ -531,7 +523,8 @@ impl Processes<'_, '_> {
             silent.idle = process.stdin.idle();
             silent.is_reading = silent.idle.is_some_and(|idle| idle < timeout / 2);
 
-            // A node that is reading consumes a blank line immediately. Its reaction is later removed from its log.
+            // A node that is reading consumes a blank line immediately. Its reaction stays out of its log.
+            process.stderr.close_log();
             process.stdin.send(b"\n".to_vec());
         }
         watch(&pids);
@@ -543,13 +536,6 @@ impl Processes<'_, '_> {
             }
         }
         self.collect_output(&mut found, from_nodes, EXIT_TIMEOUT);
-
-        for (node, length) in log_lengths {
-            self.kill(node);
-            let log = OpenOptions::new().write(true).open(self.log(node));
-            // If truncation fails, the log merely has an extra line.
-            let _ = log.and_then(|log| log.set_len(length));
-        }
 
         for (node, silent) in found {
             let (observed, cause) = silent.describe();

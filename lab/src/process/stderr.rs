@@ -3,14 +3,16 @@
 //! Stderr is a pipe, as in Maelstrom. A thread empties it, so that the node never blocks for long. The lab also empties
 //! it before each read of the file, so it sees whatever the node logged before a message when it reads that message.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead as _, BufReader, PipeReader, PipeWriter, Read, Seek as _, SeekFrom, Write as _};
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, PipeReader, PipeWriter, Read, Seek as _, SeekFrom, Take, Write as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::ioctl_fionbio;
+
+use super::log_file::LogFile;
 
 /// The rest of a longer line is only in the file.
 const MAX_LINE_BYTES: usize = 1_000;
@@ -18,6 +20,10 @@ const MAX_LINE_BYTES: usize = 1_000;
 const MAX_READ_BYTES: usize = 32 << 10;
 /// The usual capacity of a pipe, so that one read empties it.
 const PIPE_BYTES: usize = 64 << 10;
+/// Linux lets a process enlarge its pipe to this size.
+const MAX_PIPE_BYTES: usize = 1 << 20;
+/// While this many bytes wait for a slow terminal, the pipe is not read. That delays the node, but not the lab.
+const MAX_UNSHOWN_BYTES: usize = 4 << 20;
 /// The longest delay until a line is shown, if the lab and not the thread has copied it.
 const SHOW_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
@@ -27,23 +33,37 @@ pub(super) struct Stderr {
 }
 
 impl Stderr {
-    /// Appends to the file `log`, and also returns the process's end of the pipe. With `shown_as`, each line is also
-    /// printed on the lab's stderr, after that name.
-    pub(super) fn open(log: &Path, shown_as: Option<String>) -> io::Result<(Self, PipeWriter)> {
-        let file = OpenOptions::new().create(true).append(true).open(log)?;
+    /// Appends to the file `log`, which keeps `head_bytes` before it omits any, and also returns the process's end of
+    /// the pipe. With `shown_as`, each line is also printed on the lab's stderr, after that name.
+    pub(super) fn open(log: &Path, head_bytes: u64, shown_as: Option<String>) -> io::Result<(Self, PipeWriter)> {
+        let file = LogFile::open(log, head_bytes)?;
         let (reader, writer) = io::pipe()?;
         ioctl_fionbio(&reader, true)?;
-        let pipe = Arc::new(Pipe { reader, log: Mutex::new((file, vec![0; PIPE_BYTES])) });
+        let sinks = Sinks { file, unshown: shown_as.is_some().then(Vec::new), buffer: vec![0; PIPE_BYTES] };
+        let pipe = Arc::new(Pipe { reader, sinks: Mutex::new(sinks) });
 
-        let shown = shown_as.map(|id| Tail::open(log).map(|tail| (id, tail))).transpose()?;
-        let stderr = Self { pipe: Arc::clone(&pipe), tail: Tail::open(log)? };
-        thread::spawn(move || pipe.copy_all(shown));
+        let stderr = Self { pipe: Arc::clone(&pipe), tail: Tail::open(log, head_bytes)? };
+        thread::spawn(move || pipe.copy_all(shown_as.as_deref()));
         Ok((stderr, writer))
     }
 
     /// Brings the log file up to date.
-    pub(super) fn flush(&self) {
+    fn flush(&self) {
         self.pipe.copy();
+    }
+
+    /// The end of what this process has printed.
+    pub(super) fn recent(&self) -> String {
+        self.flush();
+        self.pipe.lock().file.recent()
+    }
+
+    /// Completes the log file. It gets nothing that the process prints later.
+    pub(super) fn close_log(&self) {
+        for _ in 0..MAX_PIPE_BYTES / PIPE_BYTES {
+            self.flush();
+        }
+        self.pipe.lock().file.close();
     }
 
     /// Returns the new complete lines, except blank ones.
@@ -61,18 +81,35 @@ impl Stderr {
 
 struct Pipe {
     reader: PipeReader,
-    /// The file and a buffer. The lock keeps the bytes in order.
-    log: Mutex<(File, Vec<u8>)>,
+    /// The lock keeps the bytes in order.
+    sinks: Mutex<Sinks>,
+}
+
+struct Sinks {
+    file: LogFile,
+    /// What has yet to be shown, if the user wants to see it.
+    unshown: Option<Vec<u8>>,
+    buffer: Vec<u8>,
 }
 
 impl Pipe {
+    fn lock(&self) -> MutexGuard<'_, Sinks> {
+        self.sinks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Moves the pipe's content to the file, without waiting for more. Returns whether the pipe is still open.
     fn copy(&self) -> bool {
-        let (file, buffer) = &mut *self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let Sinks { file, unshown, buffer } = &mut *self.lock();
+        if unshown.as_ref().is_some_and(|unshown| unshown.len() >= MAX_UNSHOWN_BYTES) {
+            return true;
+        }
+
         match (&self.reader).read(buffer) {
             Ok(read) => {
-                // Nothing can be done about a log that cannot be written.
-                let _ = file.write_all(&buffer[..read]);
+                file.append(&buffer[..read]);
+                if let Some(unshown) = unshown {
+                    unshown.extend_from_slice(&buffer[..read]);
+                }
                 read > 0
             }
             Err(error) => matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted),
@@ -80,48 +117,50 @@ impl Pipe {
     }
 
     /// Copies until all writers have exited.
-    fn copy_all(&self, mut shown: Option<(String, Tail)>) {
+    fn copy_all(&self, shown_as: Option<&str>) {
         let mut is_open = true;
         while is_open {
-            let timeout = shown.is_some().then_some(&SHOW_INTERVAL);
+            let timeout = shown_as.is_some().then_some(&SHOW_INTERVAL);
             // An interrupted wait only leads to an early read.
             let _ = poll(&mut [PollFd::new(&self.reader, PollFlags::IN)], timeout);
 
             is_open = self.copy();
-            if let Some((id, tail)) = &mut shown {
-                tail.show(id, !is_open);
+            if let Some(id) = shown_as {
+                self.show(id, !is_open);
             }
+        }
+    }
+
+    /// Prints the new complete lines on the lab's stderr, each after the node's id. A line that fills the buffer is
+    /// printed in parts.
+    fn show(&self, id: &str, has_ended: bool) {
+        let lines: Vec<u8> = {
+            let Some(unshown) = &mut self.lock().unshown else { return };
+            let complete = memchr::memrchr(b'\n', unshown).map_or(0, |newline| newline + 1);
+            let is_blocked = unshown.len() - complete >= MAX_UNSHOWN_BYTES;
+            let length = if has_ended || is_blocked { unshown.len() } else { complete };
+            unshown.drain(..length).collect()
+        };
+
+        for line in String::from_utf8_lossy(&lines).lines() {
+            let _ = writeln!(io::stderr(), "{id}: {}", line.trim_end());
         }
     }
 }
 
-struct Tail<R = File> {
+struct Tail<R = Take<File>> {
     file: BufReader<R>,
     /// The start of a line whose end has not been read.
     line: Vec<u8>,
 }
 
 impl Tail {
-    /// Starts at the current end of the file.
-    fn open(path: &Path) -> io::Result<Self> {
+    /// Follows the file from its current end up to the offset `until`.
+    fn open(path: &Path, until: u64) -> io::Result<Self> {
         let mut file = File::open(path)?;
-        file.seek(SeekFrom::End(0))?;
-        Ok(Self { file: BufReader::with_capacity(MAX_READ_BYTES, file), line: Vec::new() })
-    }
-
-    /// Prints the new lines in full on the lab's stderr, each after the node's id.
-    fn show(&mut self, id: &str, has_ended: bool) {
-        loop {
-            let free = super::LINE_MAX - self.line.len() as u64;
-            let read = (&mut self.file).take(free).read_until(b'\n', &mut self.line).unwrap_or(0) as u64;
-            let is_complete = self.line.ends_with(b"\n") || read == free || has_ended;
-            if self.line.is_empty() || !is_complete {
-                return;
-            }
-
-            let _ = writeln!(io::stderr(), "{id}: {}", String::from_utf8_lossy(self.line.trim_ascii_end()));
-            self.line.clear();
-        }
+        let from = file.seek(SeekFrom::End(0))?;
+        let file = BufReader::with_capacity(MAX_READ_BYTES, file.take(until.saturating_sub(from)));
+        Ok(Self { file, line: Vec::new() })
     }
 }
 

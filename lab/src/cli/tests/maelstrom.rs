@@ -77,6 +77,24 @@ fn stderr_is_a_pipe() {
 }
 
 #[test]
+fn a_node_that_floods_its_stderr_gets_a_bounded_log_with_the_cause_of_its_crash() {
+    // One of eight nodes may save 8 MiB and its last MiB.
+    let floods =
+        "elif kind == 'read' and me == 'n0': sys.stderr.write(('x' * 1023 + '\\n') * 20_480); raise KeyError('late')";
+
+    let output = run(
+        "chatty",
+        "test --node-count 8 --time-limit 0.1 --write-share 1",
+        &FLOOD.replace(r#"elif kind == "read""#, &format!("{floods}\n    elif kind == 'read'")),
+    );
+
+    let log = result_file("chatty", "nodes/n0.log");
+    assert_eq!(log.len() >> 20, 9);
+    assert!(log.starts_with("init\n") && log.ends_with("KeyError: 'late'\n"));
+    assert_contains(&output, &["n0 exited", "KeyError: 'late'"]);
+}
+
+#[test]
 fn the_command_of_a_failed_challenge_has_the_seed_that_was_drawn() {
     let (_, output) = run_unseeded("drawn", "challenge 1", FLOOD);
 
