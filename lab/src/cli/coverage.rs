@@ -12,7 +12,7 @@ use rumormill_core::Strategy;
 use super::interrupt;
 use super::output::{new_folder, print, width};
 use super::sim::{memory, program};
-use super::{End, this_command};
+use super::{End, first_given, this_command};
 use crate::settings::{Settings, Workload};
 use crate::sim::Program;
 use crate::studies::coverage::{self, Case, Spreading};
@@ -81,6 +81,20 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         program.limits = None;
     }
 
+    if let Some(name) = first_given(&options.args, &["fanout", "max-nodes"]) {
+        return Err(format!(
+            "--{name} after `--` would have no effect, because each measurement sets it. Leave it out"
+        ));
+    }
+    if program.has_keyspace || program.adaptive_interval {
+        return Err("the spread of a value is measured only with the plain map and a fixed interval; leave out \
+                    --feature-level and --profile adaptive"
+            .to_owned());
+    }
+    if options.interval_ms.is_some() && program.config.gossip_interval_ms.is_some() {
+        return Err("--interval-ms conflicts with the interval that the options after `--` set".to_owned());
+    }
+
     let relays = program.config.strategy == Strategy::Relay;
     if relays && (options.push_only || options.node_counts.iter().any(|nodes| *nodes > FULL_RUN_NODES_MAX)) {
         return Err(format!(
@@ -88,7 +102,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         ));
     }
 
-    let cases = cases(options, relays);
+    let cases = cases(options, &program);
     let started = Instant::now();
     let bar =
         indicatif::ProgressBar::with_draw_target(Some(cases.len() as u64), indicatif::ProgressDrawTarget::stderr());
@@ -127,10 +141,11 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
 
 /// Returns each combination of size, fanout and seed once. Strategy `relay` ignores the fanout, so it uses only the
 /// first.
-fn cases(options: &Options, relays: bool) -> Vec<Case> {
+fn cases(options: &Options, program: &Program) -> Vec<Case> {
+    let relays = program.config.strategy == Strategy::Relay;
     let mut cases: Vec<Case> = Vec::new();
     let latency_us = options.latency * 1_000;
-    let interval_ms = options.interval_ms;
+    let interval_ms = options.interval_ms.or(program.config.gossip_interval_ms);
     for nodes in &options.node_counts {
         let push_only = options.push_only || *nodes > FULL_RUN_NODES_MAX;
         for fanout in options.fanouts.iter().take(if relays { 1 } else { usize::MAX }) {

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use super::candidate::{Selection, select};
 use super::output::{link_latest, new_folder, print, width};
 use super::test::Tested;
-use super::{End, interrupt, parse, sweep, test, this_command, units};
+use super::{End, first_given, interrupt, parse, sweep, test, this_command, units};
 use crate::process::{Exception, Go, exception};
 use crate::report::text::{printable, wrap};
 use crate::settings::Settings;
@@ -98,6 +98,14 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let Options { experiment, rate, seed, .. } = *options;
     if !(1.0..=MAX_RATE).contains(&rate) {
         return Err(format!("--rate must be from 1 to {MAX_RATE}, not {rate}"));
+    }
+
+    let is_simulated_fanout = matches!(experiment, Experiment::Fanout) && options.bin.is_none();
+    if is_simulated_fanout && let Some(name) = first_given(&options.args, &sweep::VARIED_OPTIONS) {
+        return Err(format!(
+            "this experiment compares its own settings, so it cannot take --{name}. To measure one setting, give that \
+             option to `experiment broadcast`"
+        ));
     }
 
     let Defaults { nodes, latency_ms, seconds } = experiment.defaults(options.bin.is_some());

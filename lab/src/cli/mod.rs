@@ -32,6 +32,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
+use clap::parser::ValueSource;
 use clap::{Args, Command, CommandFactory as _, Parser, Subcommand};
 
 const ABOUT: &str = "\
@@ -220,6 +221,13 @@ fn node_options(args: &[OsString]) -> Result<rumormill::options::Options, String
     let name = OsString::from("rumormill-lab [OPTIONS] --");
     rumormill::options::Options::try_parse_from(std::iter::once(name).chain(args.iter().cloned()))
         .map_err(|error| format!("invalid options for the built-in node after `--`: {error}"))
+}
+
+/// The first of these long options that the arguments give the built-in node, in any spelling.
+fn first_given<'a>(args: &[OsString], names: &[&'a str]) -> Option<&'a str> {
+    let matches = rumormill::options::Options::command().no_binary_name(true).try_get_matches_from(args).ok()?;
+    let is_given = |name: &&str| matches.value_source(&name.replace('-', "_")) == Some(ValueSource::CommandLine);
+    names.iter().copied().find(is_given)
 }
 
 /// The current command line, quoted so that it can be rerun.

@@ -12,11 +12,13 @@ use super::interrupt;
 use super::options::RunOptions;
 use super::output::{new_folder, print, width};
 use super::sim::program;
-use super::{End, this_command};
+use super::{End, first_given, this_command};
 use crate::settings::{FaultKind, Planned, SECOND, Scheduled, Settings, Workload};
 use crate::sim::{self, Program, Simulated};
 use crate::studies::sweep::{self, Cell, Condition, Sweep};
 
+/// The options of the node that a sweep sets for each run.
+pub(super) const VARIED_OPTIONS: [&str; 4] = ["fanout", "gossip-interval-ms", "strategy", "profile"];
 const RUNS_MAX: u64 = 1_000_000;
 /// The maximum number of replicas in the counter plot. More lines would be indistinguishable.
 const COUNTER_NODES_MAX: usize = 9;
@@ -131,6 +133,16 @@ pub(super) fn measure(options: &Options, details: &mut sweep::Details) -> Result
 /// Returns each combination of fanout, interval, strategy and condition once. A strategy that ignores the fanout uses
 /// only the first.
 fn cells(options: &Options, settings: &Settings) -> Result<Vec<(Cell, Program)>, String> {
+    if let Some(name) = first_given(&options.args, &VARIED_OPTIONS) {
+        let lists = match name {
+            "fanout" => "--fanouts takes a list",
+            "gossip-interval-ms" => "--intervals-ms takes a list",
+            "strategy" => "--strategies takes a list",
+            _ => "it sets the strategy and the interval, for which --strategies and --intervals-ms take lists",
+        };
+        return Err(format!("--{name} after `--` would be the same for all runs; {lists}"));
+    }
+
     let partition_only = options.partition_only || settings.faults.kinds.contains(&FaultKind::Partition);
     if options.calm_only && partition_only {
         return Err("--calm-only conflicts with --nemesis partition".into());
@@ -174,15 +186,6 @@ fn build_program(
     fanout: u8,
     interval_ms: u32,
 ) -> Result<Program, String> {
-    let given = |name: &str| options.args.iter().any(|arg| arg.to_string_lossy().starts_with(name));
-    for (name, ours) in
-        [("--fanout", "--fanouts"), ("--gossip-interval-ms", "--intervals-ms"), ("--strategy", "--strategies")]
-    {
-        if given(name) {
-            return Err(format!("{name} after `--` would be the same for all runs; {ours} takes a list"));
-        }
-    }
-
     let mut args = options.args.clone();
     for (name, value) in [
         ("--strategy", strategy.to_owned()),
@@ -276,6 +279,7 @@ mod tests {
     #[test]
     fn invalid_options_are_explained() {
         assert!(refusal("-- --fanout 3").contains("--fanouts takes a list"));
+        assert!(refusal("-- -p low-latency").contains("--strategies and --intervals-ms take lists"));
         assert!(refusal("--calm-only --nemesis partition").contains("conflicts with"));
         assert!(refusal("--seeds 100000 --fanouts 1,2,3,4,5,6").contains("the limit is 1000000"));
         assert!(refusal("-w echo").contains("replicates nothing"));

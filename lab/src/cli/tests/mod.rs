@@ -1,6 +1,7 @@
 //! Runs whole commands on Python nodes in virtual time, and checks their output.
 
 mod diagnostics;
+mod experiments;
 mod last_line;
 mod learners;
 mod maelstrom;
