@@ -367,6 +367,9 @@ pub struct Settings {
     /// Whether nodes must stop sending once converged. Maelstrom does not require this, so for unknown programs it is
     /// only reported.
     pub falls_silent: bool,
+    /// Whether nodes get no `topology`, even if the workload has that request.
+    #[serde(skip)]
+    pub omits_topology: bool,
     /// The maximum messages per second from one node to one peer; more make a run invalid. `Some(0)` selects the bound
     /// of the built-in node, and `None` disables the check.
     pub storm_above: Option<u64>,
@@ -527,6 +530,7 @@ impl Default for Settings {
             throughput: None,
             interval_us: 460_000,
             falls_silent: true,
+            omits_topology: false,
             fastest_interval_us: 100_000,
             storm_above: None,
             max_latency_us: None,

@@ -35,8 +35,7 @@ enum Experiment {
 impl Experiment {
     fn requests(self) -> &'static str {
         match self {
-            Self::Broadcast => "`topology`, `broadcast` and `read`",
-            Self::Fanout => "`topology`, `broadcast`, `read` and `configure`",
+            Self::Broadcast | Self::Fanout => "`broadcast` and `read`",
             Self::Counter => "`add` and `read`",
             Self::Kv => "`bench_write` and `kv_read`",
         }
@@ -64,7 +63,7 @@ pub(super) struct Options {
     /// The experiment
     experiment: Experiment,
 
-    /// Your own node, which runs as real processes. `fanout` needs it to answer `configure`, and `kv` to answer
+    /// Your own node, which runs as real processes. `fanout` tunes it through `configure`, and `kv` needs it to answer
     /// `bench_write` and `kv_read` [default: the built-in node]
     #[arg(long, value_name = "PATH")]
     bin: Option<PathBuf>,
@@ -120,7 +119,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let (kind, preset) = match experiment {
         Experiment::Broadcast => ("processes, partitioned for 18 s", "--nemesis partition --recovery 10"),
         Experiment::Fanout if options.bin.is_some() => {
-            ("processes in 24 runs, each setting once calm and once split for 4 s", "--recovery 10")
+            ("processes, each setting once calm and once split for 4 s", "--recovery 10")
         }
         Experiment::Fanout => ("simulated nodes", &*grid),
         Experiment::Counter => ("processes", "--workload pn-counter --network precise"),
@@ -175,11 +174,19 @@ fn run_with_processes(
     if bin.is_some() {
         print(&format!("The node must answer {}.\n", kind.requests()))?;
         // The requests of `kv` are not those of a workload, so it tries them itself.
-        if !matches!(kind, Experiment::Kv)
-            && let Some(tested) = test::trial(options, &settings, &candidate, &stop)?
-        {
-            test::save(&tested, run, None)?;
-            require_handlers(&tested, *kind)?;
+        if !matches!(kind, Experiment::Kv) {
+            let mut failed = test::trial(options, &settings, &candidate, &stop)?;
+            if let Some(first) = failed.take_if(|tested| may_lack_topology(tested)) {
+                // A folder that remains is harmless.
+                let _ = std::fs::remove_dir_all(first.folder);
+                print("It does not answer `topology`, so the lab leaves that out. Maelstrom requires it.\n")?;
+                settings.omits_topology = true;
+                failed = test::trial(options, &settings, &candidate, &stop)?;
+            }
+            if let Some(tested) = failed {
+                test::save(&tested, run, None)?;
+                require_handlers(&tested, *kind)?;
+            }
         }
     }
 
@@ -197,6 +204,14 @@ fn run_with_processes(
     };
     answer.warnings.extend((0..settings.nodes).find_map(exception));
     Ok((answer, folder))
+}
+
+/// Whether a trial has failed at `topology`, which the exercises do not mention.
+fn may_lack_topology(tested: &Tested) -> bool {
+    let trial = tested.run("");
+    let log = &trial.trace.journeys.log.entries;
+    let sent = |kind: &str| log.iter().filter(|entry| entry.json()["type"] == kind).count();
+    sent("topology_ok") == 0 && sent("topology") > 0
 }
 
 /// Rejects a node whose trial has a kind of request that never succeeded.
@@ -218,7 +233,7 @@ fn require_handlers(tested: &Tested, experiment: Experiment) -> Result<(), Strin
 
 fn run_with_sweep(options: &sweep::Options) -> Result<(Answer, PathBuf), String> {
     let mut details = Details::default();
-    let (sweep, folder) = sweep::measure(options, &mut details)?;
+    let (sweep, folder) = sweep::measure(options, Some(&fanout::PROFILE), &mut details)?;
 
     // The counter is the last run of a complete sweep.
     if sweep.counter.is_none() {

@@ -67,7 +67,7 @@ pub(super) struct Options {
 
 pub(super) fn run(options: &Options) -> Result<End, String> {
     let started = Instant::now();
-    let (sweep, folder) = measure(options, &mut sweep::Details::default())?;
+    let (sweep, folder) = measure(options, None, &mut sweep::Details::default())?;
     let runs: usize = sweep.points.iter().map(|point| point.runs).sum();
     let took = started.elapsed().as_secs_f64();
 
@@ -79,8 +79,13 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     Ok(if valid { End::Valid } else { End::Invalid })
 }
 
-/// Runs the sweep, and returns it with the folder that has its results.
-pub(super) fn measure(options: &Options, details: &mut sweep::Details) -> Result<(Sweep, PathBuf), String> {
+/// Runs the sweep, and returns it with the folder that has its results. `profile` are the node's options for one
+/// more setting, which has its own interval.
+pub(super) fn measure(
+    options: &Options,
+    profile: Option<&[&str]>,
+    details: &mut sweep::Details,
+) -> Result<(Sweep, PathBuf), String> {
     options.run.check_effects()?;
     let mut settings = options.run.settings()?;
     // A sweep measures how long nodes keep sending, so a slow setting is not a failure.
@@ -95,6 +100,9 @@ pub(super) fn measure(options: &Options, details: &mut sweep::Details) -> Result
     }
 
     let mut cells = cells(options, &settings)?;
+    if let Some(profile) = profile {
+        cells.extend(cells_of_profile(options, &settings, profile)?);
+    }
     for (_, program) in &cells {
         settings = options.run.with_node(settings, &program.config)?;
     }
@@ -176,6 +184,19 @@ fn cells(options: &Options, settings: &Settings) -> Result<Vec<(Cell, Program)>,
         }
     }
     Ok(cells)
+}
+
+fn cells_of_profile(options: &Options, settings: &Settings, profile: &[&str]) -> Result<[(Cell, Program); 2], String> {
+    let args: Vec<OsString> = options.args.iter().cloned().chain(profile.iter().map(OsString::from)).collect();
+    let program = program(settings, &args)?;
+
+    let cell = |condition| Cell {
+        strategy: program.config.strategy.name().to_owned(),
+        fanout: program.config.fanout,
+        interval_ms: program.config.gossip_interval_ms.unwrap_or_default(),
+        condition,
+    };
+    Ok([Condition::Calm, Condition::Partition].map(|condition| (cell(condition), program.clone())))
 }
 
 /// Builds the program through the node's own options, so that the node reports invalid values itself.

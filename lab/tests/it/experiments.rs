@@ -38,7 +38,7 @@ fn broadcast_ends_with_its_verdict() {
 #[ignore = "slow; the gate runs it"]
 fn fanout_judges_each_setting() {
     let out = experiment("fanout");
-    assert_eq!(out.lines().filter(|line| line.ends_with(" yes")).count(), 12, "{out}");
+    assert_eq!(out.lines().filter(|line| line.ends_with(" yes")).count(), 13, "{out}");
 }
 
 #[test]

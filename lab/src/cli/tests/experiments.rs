@@ -30,3 +30,63 @@ fn coverage_honours_the_interval_of_the_node() {
     assert_eq!(table(" -- --gossip-interval-ms 2000"), table(" --interval-ms 2000"));
     assert_ne!(table(" -- --gossip-interval-ms 2000"), table(""));
 }
+
+/// Pushes each new value once to `fanout` random peers, as the exercise says. `UNKNOWN` handles `topology`.
+const PUSHES_ONCE: &str = r#"
+import json, random, sys
+seen, fanout = set(), 2
+def send(dest, **body): print(json.dumps({"src": me, "dest": dest, "body": body}), flush=True)
+for message in map(json.loads, sys.stdin):
+    me, body, more = message["dest"], message["body"], {}
+    if body["type"] == "init": peers = [peer for peer in body["node_ids"] if peer != me]
+    elif body["type"] == "configure": fanout = min(body["fanout"], len(peers))
+    elif body["type"] == "read": more = {"messages": list(seen)}
+    elif "message" not in body:
+        UNKNOWN
+        continue
+    elif body["message"] not in seen:
+        seen.add(body["message"])
+        for peer in random.Random(f"{me} {body['message']}").sample(peers, fanout):
+            send(peer, type="push", message=body["message"])
+    if "msg_id" in body: send(message["src"], type=body["type"] + "_ok", in_reply_to=body["msg_id"], **more)
+"#;
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn a_node_that_pushes_once_gets_the_share_that_each_fanout_delivers() {
+    let source = PUSHES_ONCE.replace("UNKNOWN", "pass");
+
+    let (status, output) = run_with_status("pushes", "experiment fanout --node-count 7 --rate 10", &source);
+
+    // The columns are the setting, the messages per operation and the share.
+    let delivered = |setting: &str| {
+        let row = output.lines().find(|line| line.trim_start().starts_with(setting)).unwrap();
+        row.split_whitespace().nth(2).unwrap().parse::<f64>().unwrap()
+    };
+    assert!(delivered("1/50") < delivered("2/50") && delivered("2/50") < 100.0, "{output}");
+    assert_eq!(delivered("6/50"), 100.0, "a push to all six peers misses none");
+    assert_eq!(status, ExitCode::from(1));
+    assert!(
+        !output.contains("invalid") && one_line(&output).contains("a value reaches 100 % of the nodes"),
+        "{output}"
+    );
+    assert_contains(&result_file("pushes", "report.html"), &["Delivery against messages"]);
+}
+
+#[test]
+fn a_node_without_a_handler_for_topology_gets_figures() {
+    for unknown in ["pass", "raise KeyError", "send(message['src'], type='error', code=10, in_reply_to=body['msg_id'])"]
+    {
+        let output =
+            run("plain", "experiment broadcast --node-count 4 --rate 2", &PUSHES_ONCE.replace("UNKNOWN", unknown));
+
+        assert_contains(&output, &["does not answer `topology`", "messages per operation", "never reached"]);
+    }
+}
+
+#[test]
+fn fanout_has_a_row_for_the_profile_and_a_column_for_bytes() {
+    let (_, output) = lab("experiment fanout --node-count 3 --rate 5 --results @profile");
+
+    assert_contains(&output, &["\n low-latency ", "bytes/op", "`--profile low-latency`"]);
+}

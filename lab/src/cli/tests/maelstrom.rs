@@ -61,8 +61,10 @@ fn an_extra_key_in_topology_ok_fails_the_challenge() {
 
 #[test]
 fn a_node_that_exits_on_an_optional_request_is_not_blamed() {
-    let output = run("unconfigurable", "experiment fanout --node-count 2", FLOOD);
-    assert!(output.contains("needs a node that answers `configure`"), "{output}");
+    let output = run("unconfigurable", "experiment fanout --node-count 2 --rate 10", FLOOD);
+
+    assert_contains(&output, &["your node", "To compare twelve settings, answer `configure`"]);
+    assert!(!output.contains("exited") && !output.contains("invalid"), "{output}");
 }
 
 #[test]

@@ -18,9 +18,7 @@ fn with_branches(branches: &str) -> String {
 fn a_node_without_topology_is_shown_the_request_and_the_reply() {
     for reaction in UNKNOWN {
         let source = with_branches(&format!("elif kind == 'topology': {reaction}"));
-        for command in
-            ["challenge 3b", "test --node-count 2 --time-limit 1", "experiment broadcast --node-count 2 --rate 1"]
-        {
+        for command in ["challenge 3b", "test --node-count 2 --time-limit 1"] {
             let output = run("topology", command, &source);
             assert_contains(&output, &[r#"{"type":"topology","#, r#"{"type":"topology_ok","in_reply_to":1}"#]);
             assert_contains(&output, &["Maelstrom would report a crash", "may ignore these neighbours."]);

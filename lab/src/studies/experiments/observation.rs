@@ -238,6 +238,16 @@ impl Observation {
         self.findings().filter(is_judged).find(|diagnostic| diagnostic.validity != Validity::Valid)
     }
 
+    /// Whether every failure can follow from values that did not reach all nodes.
+    pub(super) fn has_only_missing_values(&self) -> bool {
+        let mut failures = self.findings().filter(|finding| finding.validity != Validity::Valid);
+        failures.all(|failure| match failure.checker {
+            "set-full" | "convergence" => true,
+            "final-state" => failure.rule != Diagnostic::SILENT_NODES,
+            _ => false,
+        })
+    }
+
     /// The worst thing that the nodes did wrong, if any.
     pub(super) fn mistake(&self) -> Option<String> {
         // A node may reject the final probes, and put off a `read`, as one does that has yet to learn the workload.

@@ -199,11 +199,11 @@ fn fanout_names_the_fastest_setting_by_both_counts() {
 
     let Answer { table, verdict, .. } = fanout::run(&settings, &simulated(Config::default())).unwrap();
 
-    // The columns are the setting, the two counts and the latency.
+    // The columns are the setting, the two counts, the bytes and the latency.
     let number = |cell: &str| cell.trim_end_matches(" ms").replace(',', "").parse::<f64>().unwrap();
     let fastest = |marks: &[&str]| {
         let kept = table.iter().filter(|row| marks.contains(&row.last().unwrap().as_str()));
-        kept.min_by(|a, b| number(&a[3]).total_cmp(&number(&b[3]))).unwrap_or_else(|| panic!("{table:?}"))
+        kept.min_by(|a, b| number(&a[4]).total_cmp(&number(&b[4]))).unwrap_or_else(|| panic!("{table:?}"))
     };
     let per_op = fastest(&["yes", "per op"]);
     let per_broadcast = fastest(&["yes"]);
