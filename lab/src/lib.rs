@@ -35,7 +35,7 @@
 //! | [`report`] | terminal, file and HTML output |
 //! | `samples` | the sample conversations of an exercise page |
 //! | [`explore`] | exhaustive search over a few nodes |
-//! | `studies::experiments` | answers four questions about the built-in node |
+//! | `studies::experiments` | answers five questions about the built-in node |
 //! | `studies::sweep` | compares node settings |
 //! | `studies::coverage` | compares the spread of a value in a large cluster with theory |
 

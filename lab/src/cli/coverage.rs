@@ -1,21 +1,23 @@
-//! `rumormill-lab coverage`.
+//! `rumormill-lab coverage`, which `experiment coverage` calls with its own defaults.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
 
 use clap::Args;
 use rumormill_core::Strategy;
 
+use super::answer::{announce, present};
 use super::interrupt;
-use super::output::{new_folder, print, width};
-use super::sim::{memory, program};
+use super::output::{new_folder, print};
+use super::sim::program;
 use super::{End, first_given, this_command};
+use crate::report::text::{count, plural};
 use crate::settings::{Settings, Workload};
 use crate::sim::Program;
 use crate::studies::coverage::{self, Case, Spreading};
+use crate::studies::experiments;
 
 const NODES_MAX: usize = 200_000;
 /// The largest cluster that is simulated until every node has the value. Each node then learns about every other, so
@@ -103,7 +105,15 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     }
 
     let cases = cases(options, &program);
-    let started = Instant::now();
+    let sizes: Vec<String> = options.node_counts.iter().copied().map(count).collect();
+    let setup = format!(
+        "{} simulated nodes; {} ms delay; each row is the mean of {}, with one value in each.",
+        sizes.join(" and "),
+        options.latency,
+        plural(options.seeds as usize, "cluster")
+    );
+    announce(experiments::coverage::QUESTION, &setup)?;
+
     let bar =
         indicatif::ProgressBar::with_draw_target(Some(cases.len() as u64), indicatif::ProgressDrawTarget::stderr());
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1);
@@ -121,22 +131,11 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         print(&format!("Interrupted after {} of {} measurements.\n", runs.len(), cases.len()))?;
     }
 
-    let took = started.elapsed().as_secs_f64();
-    let events: u64 = runs.iter().map(|run| run.events).sum();
     let groups = coverage::groups(runs);
     let folder = new_folder(&options.results, &settings)?;
-    coverage::write_folder(&folder, &groups, &this_command())
+    coverage::write_files(&folder, &groups, &this_command())
         .map_err(|error| format!("{}: {error}", folder.display()))?;
-
-    print(&coverage::screen(&groups, width()))?;
-    let largest = options.node_counts.iter().copied().max().unwrap_or(1);
-    print(&format!(
-        "{events} events (lines and timers that nodes handled) in {took:.1} s: {:.0} events/s{} of the largest cluster\nReport: {}\n",
-        events as f64 / took,
-        memory(largest),
-        folder.join("coverage.html").display(),
-    ))?;
-    Ok(if coverage::is_as_expected(&groups) { End::Valid } else { End::Invalid })
+    present(&experiments::coverage::answer(&groups), experiments::coverage::QUESTION, &setup, &options.results, &folder)
 }
 
 /// Returns each combination of size, fanout and seed once. Strategy `relay` ignores the fanout, so it uses only the

@@ -6,18 +6,22 @@ use std::sync::atomic::Ordering;
 
 use clap::{Args, ValueEnum};
 
+use super::answer::{announce, present};
 use super::candidate::{Selection, select};
-use super::output::{link_latest, new_folder, print, width};
+use super::output::{new_folder, print};
 use super::test::Tested;
-use super::{End, first_given, interrupt, parse, sweep, test, this_command, units};
+use super::{End, coverage, first_given, interrupt, parse, sweep, test, units};
 use crate::process::{Exception, Go, exception};
-use crate::report::text::{printable, wrap};
+use crate::report::text::printable;
 use crate::settings::Settings;
 use crate::studies::experiments::{Answer, Driver, broadcast, counter, fanout, kv};
 use crate::studies::sweep::Details;
 
 /// An experiment keeps every request and reply in memory.
 const MAX_RATE: f64 = 2_000.0;
+const DEFAULT_RATE: f64 = 100.0;
+/// With so few nodes, the share that one value reaches varies widely.
+const COVERAGE_CLUSTERS: u32 = 10;
 const INTERRUPTED: &str = "interrupted before the experiment had an answer";
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -30,12 +34,14 @@ enum Experiment {
     Counter,
     /// What does a partition do to the key-value store?
     Kv,
+    /// How many nodes does a fanout of K reach?
+    Coverage,
 }
 
 impl Experiment {
     fn requests(self) -> &'static str {
         match self {
-            Self::Broadcast | Self::Fanout => "`broadcast` and `read`",
+            Self::Broadcast | Self::Fanout | Self::Coverage => "`broadcast` and `read`",
             Self::Counter => "`add` and `read`",
             Self::Kv => "`bench_write` and `kv_read`",
         }
@@ -46,6 +52,7 @@ impl Experiment {
             Self::Fanout if has_own_node => Defaults { nodes: 25, latency_ms: 100.0, seconds: 5 },
             Self::Fanout => Defaults { nodes: 25, latency_ms: 100.0, seconds: 12 },
             Self::Broadcast => Defaults { nodes: 25, latency_ms: 100.0, seconds: 20 },
+            Self::Coverage => Defaults { nodes: 100, latency_ms: 100.0, seconds: 0 },
             Self::Counter | Self::Kv => Defaults { nodes: 5, latency_ms: 0.0, seconds: 10 },
         }
     }
@@ -68,13 +75,13 @@ pub(super) struct Options {
     #[arg(long, value_name = "PATH")]
     bin: Option<PathBuf>,
 
-    /// Number of nodes, 2 to 100 [default: 25; 5 for counter and kv]
+    /// Number of nodes, 2 to 100 [default: 25; 5 for counter and kv; 100 for coverage]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=100))]
     node_count: Option<u8>,
 
-    /// Total operations per second, 1 to 2000
-    #[arg(long, default_value_t = 100.0, value_name = "HZ", value_parser = units::rate, allow_negative_numbers = true)]
-    rate: f64,
+    /// Total operations per second, 1 to 2000; not for coverage [default: 100]
+    #[arg(long, value_name = "HZ", value_parser = units::rate, allow_negative_numbers = true)]
+    rate: Option<f64>,
 
     /// Delay of messages between nodes, in milliseconds [default: 100; 0 for counter and kv]
     #[arg(long, value_name = "MS", value_parser = units::millis, allow_negative_numbers = true)]
@@ -94,7 +101,8 @@ pub(super) struct Options {
 }
 
 pub(super) fn run(options: &Options) -> Result<End, String> {
-    let Options { experiment, rate, seed, .. } = *options;
+    let Options { experiment, seed, .. } = *options;
+    let rate = options.rate.unwrap_or(DEFAULT_RATE);
     if !(1.0..=MAX_RATE).contains(&rate) {
         return Err(format!("--rate must be from 1 to {MAX_RATE}, not {rate}"));
     }
@@ -124,6 +132,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         Experiment::Fanout => ("simulated nodes", &*grid),
         Experiment::Counter => ("processes", "--workload pn-counter --network precise"),
         Experiment::Kv => ("processes, once calm and once split for 8 s", "--workload kv --network precise"),
+        Experiment::Coverage => return run_coverage(options, nodes, latency),
     };
     let line =
         format!("{preset} --node-count {nodes} --rate {rate} --latency {latency} --time-limit {seconds} --seed {seed}");
@@ -133,7 +142,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let help = experiment.to_possible_value().and_then(|value| value.get_help().map(ToString::to_string));
     let question = help.unwrap_or_default();
     let setup = format!("{nodes} {kind}; {latency} ms delay; {rate} operations per second for {seconds} s.");
-    print(&format!("{question}\n{}\n", wrap(&setup, usize::from(width())).join("\n")))?;
+    announce(&question, &setup)?;
 
     let (answer, folder) = match experiment {
         Experiment::Broadcast => run_with_processes(broadcast::run, &parse(&words)?, options),
@@ -141,21 +150,34 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         Experiment::Fanout => run_with_sweep(&parse(&[&words[..], &["--".into()], &options.args].concat())?),
         Experiment::Counter => run_with_processes(counter::run, &parse(&words)?, options),
         Experiment::Kv => run_with_processes(kv::run, &parse(&words)?, options),
+        Experiment::Coverage => unreachable!("this experiment has no load, and has returned above"),
     }?;
+    present(&answer, &question, &setup, &options.results, &folder)
+}
 
-    answer
-        .write(&folder, &question, &setup, &this_command())
-        .map_err(|error| format!("{}: {error}", folder.display()))?;
-    link_latest(&options.results, &folder);
-    print(&format!("Report: {}\n\n{}", folder.join("report.html").display(), answer.screen(width())))?;
+fn run_coverage(options: &Options, nodes: u8, latency_ms: f64) -> Result<End, String> {
+    if options.bin.is_some() {
+        return Err(
+            "this experiment simulates the built-in node. `experiment fanout --bin` shows how many nodes your \
+                    own reaches with each fanout"
+                .to_owned(),
+        );
+    }
+    if options.rate.is_some() {
+        return Err("this experiment follows single values, so it has no --rate".to_owned());
+    }
+    if !(1.0..=1_000.0).contains(&latency_ms) || latency_ms.fract() != 0.0 {
+        return Err(format!(
+            "--latency must be whole milliseconds from 1 to 1000 in this experiment, not {latency_ms}"
+        ));
+    }
 
-    Ok(if answer.passed {
-        End::Valid
-    } else if answer.is_unknown() {
-        End::Unknown
-    } else {
-        End::Invalid
-    })
+    let line =
+        format!("--node-counts {nodes} --seeds {COVERAGE_CLUSTERS} --latency {latency_ms} --seed {}", options.seed);
+    let mut words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+    words.extend(["--results".into(), options.results.clone().into(), "--".into()]);
+    words.extend(options.args.iter().cloned());
+    coverage::run(&parse(&words)?)
 }
 
 fn run_with_processes(

@@ -1,6 +1,7 @@
 //! The command line.
 
 mod about;
+mod answer;
 mod candidate;
 mod challenge;
 mod check;
@@ -83,8 +84,8 @@ enum Subcommands {
     /// Defaults: 25 nodes, 100 operations per second, 100 ms between nodes, 20 s, each setting with and without
     /// partitions. Exit status: 0 all runs valid, 1 some invalid, 2 could not judge.
     Sweep(Box<sweep::Options>),
-    /// Measures how one value spreads through large simulated clusters, and compares the result with the theory of
-    /// rumor mongering
+    /// Runs `experiment coverage` with your own sizes and fanouts: how one value spreads through large simulated
+    /// clusters, beside the theory of rumor mongering
     ///
     /// The default of 100 and 1,000 nodes takes a minute. 100,000 nodes with --push-only take 10 s and 6 GB of memory
     /// per value. Exit status: 0 the result matches the theory and every value reached every node, 1 otherwise, 2 could

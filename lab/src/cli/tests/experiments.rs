@@ -8,7 +8,9 @@ fn an_option_of_the_node_that_would_have_no_effect_is_refused() {
         ("experiment fanout -- --profile low-latency", "cannot take --profile"),
         ("experiment fanout -- -s relay", "cannot take --strategy"),
         ("experiment fanout -- --seed=1", "--seed after `--` would have no effect"),
-        ("coverage -- -f 3", "--fanout after `--` would have no effect"),
+        ("experiment coverage --rate 5", "has no --rate"),
+        ("experiment coverage --bin sh", "`experiment fanout --bin`"),
+        ("experiment coverage -- -f 3", "--fanout after `--` would have no effect"),
         ("coverage -- --feature-level 2", "only with the plain map"),
         ("coverage --interval-ms 50 -- --profile lan", "conflicts with"),
         ("sim -- --log debug", "--log after `--` would have no effect"),
@@ -24,7 +26,7 @@ fn an_option_of_the_node_that_would_have_no_effect_is_refused() {
 fn coverage_honours_the_interval_of_the_node() {
     let table = |options: &str| {
         let (_, output) = lab(&format!("coverage --node-counts 20 --fanouts 1 --seeds 1 --results @interval{options}"));
-        output.lines().find(|line| line.contains(" 20 ")).unwrap().to_owned()
+        output.lines().find(|line| line.starts_with(" 20 ")).unwrap().to_owned()
     };
 
     assert_eq!(table(" -- --gossip-interval-ms 2000"), table(" --interval-ms 2000"));
@@ -89,4 +91,16 @@ fn fanout_has_a_row_for_the_profile_and_a_column_for_bytes() {
     let (_, output) = lab("experiment fanout --node-count 3 --rate 5 --results @profile");
 
     assert_contains(&output, &["\n low-latency ", "bytes/op", "`--profile low-latency`"]);
+}
+
+#[test]
+fn coverage_is_an_experiment_with_the_same_answer_as_the_command() {
+    let (status, experiment) = lab("experiment coverage --node-count 30 --results @coverage");
+    let (_, command) = lab("coverage --node-counts 30 --seeds 10 --results @coverage");
+
+    let answer = |output: &str| output.split_once("report.html").unwrap().1.to_owned();
+    assert_eq!(status, ExitCode::SUCCESS, "{experiment}");
+    assert_eq!(answer(&experiment), answer(&command));
+    assert_contains(&one_line(&experiment), &["How many nodes", "Of 30 nodes, pushes alone reach", "% with K = 2"]);
+    assert_contains(&result_file("coverage", "report.html"), &["Push alone: nodes reached", "<table"]);
 }

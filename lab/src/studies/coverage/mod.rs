@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `cluster` | only nodes, network and clock, so that 10,000 nodes run quickly |
 //! | [`theory`] | the expected final fraction, its variance and their derivation |
-//! | `output` | terminal, CSV, JSON and HTML output |
+//! | `output` | CSV and JSON output; `experiments::coverage` has the table and the answer |
 //! | `plots` | coverage by round and by time |
 
 mod cluster;
@@ -30,7 +30,8 @@ use rumormill_core::config::INTERVAL_MS;
 use rumormill_core::gossip::Rule;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use output::{is_as_expected, screen, write_folder};
+pub(crate) use output::write_files;
+pub(crate) use plots::sheets;
 
 use crate::settings::{Micros, SECOND};
 use crate::sim::Program;

@@ -1,8 +1,16 @@
 use rumormill_core::{Config, Strategy};
 
 use super::output::{csv, json};
-use super::plots::sheets;
 use super::*;
+use crate::studies::experiments::coverage::answer;
+
+fn screen(groups: &[Group], width: u16) -> String {
+    answer(groups).screen(width)
+}
+
+fn is_as_expected(groups: &[Group]) -> bool {
+    answer(groups).passed
+}
 
 fn program() -> Program {
     Program::default()
@@ -92,7 +100,7 @@ fn output_is_deterministic_and_round_trips() {
     // One node never receives the value.
     let mut lost = a.clone();
     lost[0].runs[0].whole.as_mut().unwrap().arrivals_us.pop();
-    assert!(!is_as_expected(&lost) && screen(&lost, 100).contains("never"));
+    assert!(!is_as_expected(&lost) && screen(&lost, 100).contains("never reached"));
 
     let lines: Vec<String> = csv(&a).lines().map(str::to_owned).collect();
     assert_eq!(lines.len(), 1 + a.len());
@@ -114,7 +122,7 @@ fn ten_thousand_nodes_match_the_theory_with_pushes_only() {
 
     let groups = groups(vec![run]);
     assert!(is_as_expected(&groups), "seed {seed}: {}", screen(&groups, 100));
-    assert!(screen(&groups, 100).contains("/–/–") && !screen(&groups, 100).contains("never"));
+    assert!(screen(&groups, 100).contains("94.0 %") && !screen(&groups, 100).contains("repair"));
     assert_eq!(sheets(&groups).len(), 1, "the plot over time should be omitted");
 }
 
@@ -129,6 +137,6 @@ fn relay_reaches_all_nodes_in_two_delays() {
     assert!(run.whole.as_ref().unwrap().messages_until_all <= nodes as u64, "seed {seed}");
 
     let groups = groups(vec![run]);
-    assert!(is_as_expected(&groups) && !screen(&groups, 100).contains("never"));
+    assert!(is_as_expected(&groups) && !screen(&groups, 100).contains("theory"));
     assert_eq!(sheets(&groups).len(), 1, "the plot over rounds should be omitted");
 }

@@ -1,10 +1,11 @@
-//! Four experiments on a gossip node. Each answers one question, and shows what the lab observed from outside
+//! Five experiments on a gossip node. Each answers one question, and most show what the lab observed from outside
 //! beside what the nodes report about themselves.
 
 mod answer;
 pub(crate) mod broadcast;
 mod cheaper;
 pub(crate) mod counter;
+pub(crate) mod coverage;
 pub(crate) mod fanout;
 pub(crate) mod kv;
 mod observation;
