@@ -54,7 +54,7 @@ pub(super) fn page(run: &Report<'_>, lead: &Lead<'_>, extras: &Extras<'_>) -> io
 
     header::write_verdict(&mut out, run, lead);
 
-    let messages = sequence::section(run, lead.subject.as_ref());
+    let messages = sequence::section(run, lead.subject.as_ref(), None);
     let has_failed =
         lead.validity != Validity::Valid || lead.subject.as_ref().is_some_and(|diagnostic| !diagnostic.is_warning);
     // A failure is followed by one diagram. A simulation has no log for the sequence diagram.

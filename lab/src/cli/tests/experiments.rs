@@ -104,3 +104,42 @@ fn coverage_is_an_experiment_with_the_same_answer_as_the_command() {
     assert_contains(&one_line(&experiment), &["How many nodes", "Of 30 nodes, pushes alone reach", "% with K = 2"]);
     assert_contains(&result_file("coverage", "report.html"), &["Push alone: nodes reached", "<table"]);
 }
+
+/// A counter and a store. A node sends all of its state to its peers whenever a client changes it.
+const SHARES_STATE: &str = r#"
+import json, sys
+totals, store, clock = {}, {}, 0
+def send(dest, **body): print(json.dumps({"src": me, "dest": dest, "body": body}), flush=True)
+for message in map(json.loads, sys.stdin):
+    me, body, more = message["dest"], message["body"], {}
+    kind = body["type"]
+    if kind == "init": peers = [peer for peer in body["node_ids"] if peer != me]
+    elif kind == "add": totals[me] = totals.get(me, 0) + body["delta"]
+    elif kind == "read": more = {"value": sum(totals.values())}
+    elif kind == "bench_write": store[str(body["key"])] = body["value"]
+    elif kind == "kv_read": more = {"value": store.get(str(body["key"]))}
+    elif kind == "txn": more = {"txn": [["r", key, store.get(str(key))] for _, key, _ in body["txn"]]}
+    elif kind == "state":
+        for own, other in (totals, body["totals"]), (store, body["store"]):
+            own |= {key: max(value, own.get(key, value)) for key, value in other.items()}
+    if kind in ("add", "bench_write"): [send(peer, type="state", totals=totals, store=store) for peer in peers]
+    if "msg_id" in body: send(message["src"], type=kind + "_ok", in_reply_to=body["msg_id"], **more)
+"#;
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn the_diagrams_of_the_counter_and_the_store_open_at_the_slowest_write() {
+    for (experiment, request) in [("counter", "add"), ("kv", "bench_write")] {
+        let command = format!("experiment {experiment} --node-count 2 --rate 20 --latency 30");
+
+        let output = run(experiment, &command, SHARES_STATE);
+
+        let page = result_file(experiment, "report.html");
+        let evidence = between(&page, r#""evidence":"#, "</script>");
+        assert!(page.contains("The slowest write"), "{output}");
+        assert_contains(
+            evidence,
+            &[&format!(r#""the slowest write","{request}"#), "first message after the write", "has caught up"],
+        );
+    }
+}

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::Run;
 use super::text::{count, escape, plural};
 use crate::diagnostic::route::slow_value;
-use crate::diagnostic::{Diagnostic, Evidence};
+use crate::diagnostic::{Diagnostic, Evidence, Example};
 use crate::settings::Settings;
 use crate::trace::log::{Logged, MAX_LOGGED_BYTES, MAX_LOGGED_MESSAGES, MAX_STDERR_BYTES, MAX_STDERR_LINES, Party};
 use crate::trace::{End, Trace};
@@ -140,8 +140,9 @@ fn describe_omissions(trace: &Trace, max: usize) -> String {
     caption
 }
 
-/// The section of a page with the diagram. Empty if the run has no log.
-pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
+/// The section of a page with the diagram. Empty if the run has no log. Without a `subject`, it opens at
+/// `highlight`, or else at the slowest value.
+pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>, highlight: Option<&Example>) -> String {
     let Run { settings, trace, .. } = *run;
     let log = &trace.journeys.log;
     if log.entries.is_empty() {
@@ -149,7 +150,7 @@ pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
     }
 
     let max = max_body_bytes(trace);
-    let (mut caption, evidence) = opening(run, subject);
+    let (mut caption, evidence) = opening(run, subject, highlight);
     caption += &describe_omissions(trace, max);
 
     // `diagram.js` reads these tuples as arrays.
@@ -190,7 +191,7 @@ pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
 }
 
 /// The caption and the messages that the diagram opens at. A failure gets no messages other than its evidence.
-fn opening(run: &Run<'_>, subject: Option<&Diagnostic>) -> (String, Evidence) {
+fn opening(run: &Run<'_>, subject: Option<&Diagnostic>, highlight: Option<&Example>) -> (String, Evidence) {
     if let Some(subject) = subject.filter(|subject| shows_evidence(subject)) {
         return (String::new(), subject.evidence.clone());
     }
@@ -199,7 +200,7 @@ fn opening(run: &Run<'_>, subject: Option<&Diagnostic>) -> (String, Evidence) {
         .slowest
         .first()
         .and_then(|slow| slow_value(run.history, run.trace, slow.value, slow.last_node, 0.0));
-    route.map(|route| (route.text, route.evidence)).unwrap_or_default()
+    highlight.cloned().or(route).map(|example| (example.text, example.evidence)).unwrap_or_default()
 }
 
 /// A warning needs its messages only to support a cause.

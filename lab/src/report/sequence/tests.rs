@@ -25,7 +25,7 @@ fn the_page_says_what_it_and_the_log_omit() {
     let sizes = [MAX_PAGE_BYTES, 1, MAX_LOGGED_BYTES, 1];
     let sample = with_bodies(sizes.map(|size| vec![0; size]).into());
 
-    let page = section(&sample.run(), None);
+    let page = section(&sample.run(), None, None);
 
     assert!(page.len() < MAX_PAGE_BYTES);
     assert!(page.contains("missing the last 2 messages"));
@@ -41,7 +41,7 @@ fn a_body_is_exact_in_the_file_and_inert_elsewhere() {
     write_log(&mut file, &sample.settings, &sample.trace).unwrap();
     assert!(file.trim_ascii_end().ends_with(body));
 
-    assert!(section(&sample.run(), None).contains("\t%3C/script>%25%0D\x1b\u{fffd}\n"));
+    assert!(section(&sample.run(), None, None).contains("\t%3C/script>%25%0D\x1b\u{fffd}\n"));
 
     let evidence = Evidence::default().with([Event::Logged(0)]);
     assert!(terminal(&sample.run(), &evidence, 100, 9)[0].contains("</script>% ·\u{fffd}"));
@@ -53,7 +53,7 @@ fn a_failure_without_evidence_shows_no_messages() {
     let failure = Diagnostic::new("rule", crate::judgement::Validity::Invalid, "n0 at 0.00 s".to_owned());
 
     assert!(behind_failure(&sample.run(), Some(&failure), 100).is_empty());
-    assert!(section(&sample.run(), Some(&failure)).contains(r#""evidence":[]"#));
+    assert!(section(&sample.run(), Some(&failure), None).contains(r#""evidence":[]"#));
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn stderr_is_bounded_and_leaves_the_capacity_for_messages() {
 
     assert_eq!(log.stderr.len(), 2);
     assert_eq!(second_message, Some(1));
-    assert!(section(&sample.run(), None).contains("stderr is only in the folder nodes"));
+    assert!(section(&sample.run(), None, None).contains("stderr is only in the folder nodes"));
 }
 
 #[test]

@@ -78,13 +78,13 @@ impl Answer {
     /// Adds the messages of the failed run, or of the last one. Each other run gets a page of its own.
     fn add_messages(&self, folder: &Path, page: &mut Page) -> io::Result<()> {
         let Some((shown, run)) = self.failed().or(self.runs.last()) else { return Ok(()) };
-        page.html(&sequence::section(&run.run(), run.failure()));
+        page.html(&run.diagram());
         page.html(&format!("<p class=\"small\">These are the messages of the run: {}.</p>\n", escape(shown)));
 
         for (number, (name, run)) in (1..).zip(&self.runs).filter(|(_, (name, _))| name != shown) {
             let mut other = Page::new(name);
             let name = escape(name);
-            other.html(&format!("<h1>Run: {name}</h1>\n{}", sequence::section(&run.run(), run.failure())));
+            other.html(&format!("<h1>Run: {name}</h1>\n{}", run.diagram()));
             fs::write(folder.join(format!("run-{number}.html")), other.end())?;
             page.html(&format!("<p class=\"small\">Another run: <a href=\"run-{number}.html\">{name}</a></p>\n"));
         }

@@ -8,6 +8,7 @@ use super::answer::{Answer, row};
 use super::observation::{
     Deviation, Driver, Measurement, Observation, audit, elapsed_ms, final_probes, operation_times, poll_round_ms, polls,
 };
+use super::slowest::Slowest;
 use crate::bench::{Bench, Sample};
 use crate::history::{Call, Op};
 use crate::recording::Request;
@@ -32,7 +33,8 @@ pub(super) struct Figures {
 }
 
 pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
-    let run = observe(settings, driver)?;
+    let mut run = observe(settings, driver)?;
+    run.slowest_write = slowest_increment(&run).and_then(|slowest| slowest.example(&run));
     let figures = Figures::of(&run);
     let passed = figures.observed_ms < LIMIT_MS;
 
@@ -138,6 +140,35 @@ impl Figures {
         let reported_ms = reported.fold(f64::NAN, f64::max);
         Self { increments, total, last_increment_us, observed_ms, reported_ms }
     }
+}
+
+/// The increment after which it took longest until every node returned at least the sum of the increments so far.
+fn slowest_increment(run: &Observation) -> Option<Slowest<'_>> {
+    let reads = reads_by_node(run);
+    let mut sum = 0;
+    let mut candidates = Vec::new();
+    for op in run.history.ops.iter().filter(|op| op.answer().is_some()) {
+        let Call::Increment(delta) = op.call else { continue };
+        sum += delta;
+
+        let first_with_sum = |node: usize| {
+            let later = &reads[node][reads[node].partition_point(|poll| poll.sent_us < op.completed_us)..];
+            later.iter().copied().find(|poll| poll.reply["value"].as_i64() >= Some(sum))
+        };
+        let polls: Option<Vec<&Sample>> = (0..reads.len()).map(first_with_sum).collect();
+        let last = polls?.into_iter().max_by_key(|poll| poll.answered_us)?;
+        candidates.push((op, sum, last));
+    }
+
+    let (op, sum, poll) = candidates.into_iter().max_by_key(|(op, _, poll)| poll.answered_us - op.completed_us)?;
+    let text = format!(
+        "The slowest write raised the total to {} at n{}, and n{} returned at least that after {}.",
+        grouped(sum as f64),
+        op.node,
+        poll.probe.node,
+        ms(elapsed_ms(op.completed_us, Some(poll.answered_us)))
+    );
+    Some(Slowest { kind: "add", node: op.node, sent_us: op.invoked_us, poll, text })
 }
 
 fn reads_by_node(run: &Observation) -> Vec<Vec<&Sample>> {

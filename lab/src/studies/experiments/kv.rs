@@ -16,6 +16,7 @@ use super::observation::{
     CostFields, Deviation, Driver, Measurement, NO_SUCH_KEY, Observation, audit, elapsed_ms, final_probes,
     operation_times, polls, require, supports,
 };
+use super::slowest::Slowest;
 use crate::bench::{Bench, Probe, Sample};
 use crate::check::figures::quantiles;
 use crate::report::plot::{Axis, Colour, Layer, Panel, Sheet, fault_lanes, in_seconds};
@@ -67,7 +68,11 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         &format!("{found}\nIf the key has no value: {missing}"),
     )?;
 
-    let runs = [observe(settings, has_txn, driver)?, observe(&partitioned(settings), has_txn, driver)?];
+    let mut runs = [observe(settings, has_txn, driver)?, observe(&partitioned(settings), has_txn, driver)?];
+    for run in &mut runs {
+        run.slowest_write = slowest_write(run).and_then(|slowest| slowest.example(run));
+    }
+
     let columns = runs.each_ref().map(|run| Compared { lab: Figures::observed(run), nodes: Figures::reported(run) });
     let [Compared { lab: calm, .. }, Compared { lab: split, .. }] = &columns;
     let passed = calm.max_ms.is_finite() && split.max_ms.is_finite();
@@ -234,8 +239,52 @@ fn polled(poll: &Sample, wanted: usize) -> Option<&Value> {
     }
 }
 
+/// A write, with the polls that show its convergence.
+struct Converged<'a> {
+    write: &'a Sample,
+    /// The first round of one poll per node, after the write, that found its key equal everywhere. Empty if none did.
+    round: Vec<&'a Sample>,
+}
+
+impl Converged<'_> {
+    fn milliseconds(&self) -> f64 {
+        elapsed_ms(self.write.answered_us, self.round.iter().map(|poll| poll.answered_us).max())
+    }
+}
+
 /// Each write's time in seconds, and the milliseconds until all nodes returned the same value for its key.
 fn convergence(run: &Observation) -> Vec<(f64, f64)> {
+    let point = |converged: Converged<'_>| (run.trace.seconds(converged.write.answered_us), converged.milliseconds());
+    converged_writes(run).into_iter().map(point).collect()
+}
+
+/// The write that took longest, of those that converged.
+fn slowest_write(run: &Observation) -> Option<Slowest<'_>> {
+    let converged = converged_writes(run).into_iter().filter(|converged| !converged.round.is_empty());
+    let slowest = converged.max_by(|a, b| a.milliseconds().total_cmp(&b.milliseconds()))?;
+    let Converged { write, ref round } = slowest;
+
+    // The last node is the one that returned another value most recently.
+    let key = key(write);
+    let agreed = polled(round[0], key);
+    let differs = |poll: &&Sample| {
+        poll.probe.is_poll
+            && poll.sent_us < round[0].sent_us
+            && polled(poll, key).is_some_and(|value| Some(value) != agreed)
+    };
+    let outdated = run.samples(round[0].probe.kind).filter(differs).last();
+    let poll = round.iter().find(|poll| outdated.is_none_or(|outdated| outdated.probe.node == poll.probe.node))?;
+
+    let text = format!(
+        "The slowest write went to key {key} at n{}. All nodes agreed on that key after {}, and n{} was the last.",
+        write.probe.node,
+        ms(slowest.milliseconds()),
+        poll.probe.node
+    );
+    Some(Slowest { kind: "bench_write", node: write.probe.node, sent_us: write.sent_us, poll, text })
+}
+
+fn converged_writes(run: &Observation) -> Vec<Converged<'_>> {
     let mut polls: Vec<&Sample> =
         run.samples("txn").chain(run.samples("kv_read")).filter(|sample| sample.probe.is_poll).collect();
     polls.sort_by_key(|poll| poll.probe.at_us);
@@ -248,13 +297,13 @@ fn convergence(run: &Observation) -> Vec<(f64, f64)> {
         polls.chunks_exact(run.settings.nodes).filter(is_equal).collect()
     });
 
-    let converged = |write: &Sample| {
+    let mut writes = Vec::new();
+    for write in run.samples("bench_write") {
         let rounds = &equal[key(write)];
         let round = rounds.get(rounds.partition_point(|round| round[0].sent_us <= write.answered_us));
-        let equal_us = round.and_then(|round| round.iter().map(|poll| poll.answered_us).max());
-        (run.trace.seconds(write.answered_us), elapsed_ms(write.answered_us, equal_us))
-    };
-    run.samples("bench_write").map(converged).collect()
+        writes.push(Converged { write, round: round.map_or_else(Vec::new, |round| round.to_vec()) });
+    }
+    writes
 }
 
 /// The reads in the order in which they were sent.

@@ -9,6 +9,7 @@ pub(crate) mod coverage;
 pub(crate) mod fanout;
 pub(crate) mod kv;
 mod observation;
+mod slowest;
 #[cfg(test)]
 mod tests;
 

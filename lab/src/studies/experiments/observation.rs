@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 use crate::bench::{Bench, Probe, Sample};
 use crate::check::NOT_SUPPORTED;
 use crate::check::view::View;
-use crate::diagnostic::Diagnostic;
+use crate::diagnostic::{Diagnostic, Example};
 use crate::history::History;
 use crate::judge::judge_view;
 use crate::judgement::{Judgement, Validity};
-use crate::report::Run;
 use crate::report::text::printable;
+use crate::report::{Run, sequence};
 use crate::settings::{FaultPlan, Micros, SECOND, Service, Settings};
 use crate::trace::Trace;
 
@@ -39,6 +39,8 @@ pub(super) struct Observation {
     pub history: History,
     pub trace: Trace,
     pub judgement: Judgement,
+    /// Where the diagram opens if the run has no failure, and no values that the lab can follow.
+    pub slowest_write: Option<Example>,
     samples: Vec<Sample>,
 }
 
@@ -222,7 +224,8 @@ impl Observation {
         let mut view = View::new(&settings, &history, &trace);
         view.has_recovery_option = false;
         let judgement = judge_view(&view);
-        let run = Self { settings, history, trace, judgement, samples: samples.try_iter().collect() };
+        let run =
+            Self { settings, history, trace, judgement, slowest_write: None, samples: samples.try_iter().collect() };
 
         let has_started = run.trace.main_until_us != 0;
         if !has_started && let Some(mistake) = run.mistake() {
@@ -303,6 +306,11 @@ impl Observation {
     fn findings(&self) -> impl Iterator<Item = &Diagnostic> {
         let is_ignored = |finding: &Diagnostic| self.settings.ignore.iter().any(|name| name == finding.checker);
         self.judgement.findings.iter().filter(move |finding| !finding.follows && !is_ignored(finding))
+    }
+
+    /// The section of a page with the run's sequence diagram.
+    pub(super) fn diagram(&self) -> String {
+        sequence::section(&self.run(), self.failure(), self.slowest_write.as_ref())
     }
 
     pub(super) fn run(&self) -> Run<'_> {
