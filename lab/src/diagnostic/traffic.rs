@@ -116,20 +116,11 @@ pub(crate) fn explain_retries(settings: &Settings, trace: &Trace, value: i64) ->
 /// Explains values that a node resends on a timer. The cause names the peer's handler if that never replies.
 pub(crate) fn explain_repeats(settings: &Settings, trace: &Trace, repeats: &Repeats) -> Explanation {
     let Repeats { from, to, value, pause_us, .. } = *repeats;
-    let entries = &trace.journeys.log.entries;
-    let first = entries.iter().find(|entry| entry.message == repeats.copies.first().copied());
-    let is_request = first.is_some_and(|entry| entry.json()["msg_id"].is_i64());
-    let mut from_peer =
-        entries.iter().filter(|entry| entry.from.server() == Some(to) && entry.to.server() == Some(from));
-    let is_unanswered = is_request && from_peer.all(|entry| entry.json()["in_reply_to"].is_null());
-
     let sender = settings.id(from);
     let peer = settings.id(to);
-    let remedy = if is_unanswered {
-        format!("{peer} never replies to it. Acknowledge every copy, even of a known value, and then stop retrying.")
-    } else {
-        "Acknowledge every copy, even of a known value, and stop retrying once the peer has done so.".to_owned()
-    };
+    let silence =
+        if trace.is_never_acknowledged(repeats) { format!("{peer} never replies to it. ") } else { String::new() };
+    let remedy = format!("{silence}Forward a value only if it is new, acknowledge every copy, and then stop retrying.");
     let cause = format!(
         "{sender} sent {value} to {peer} again and again, after a pause of {:.1} s, although it had arrived. {remedy}",
         pause_us as f64 / 1e6
@@ -143,7 +134,7 @@ fn explain_forwarding_loop(settings: &Settings, trace: &Trace) -> Option<Explana
     if let Some(retries) = explain_retries(settings, trace, found.value) {
         return Some(retries);
     }
-    if let Some(repeats) = trace.endless_repeats() {
+    if let Some(repeats) = trace.endless_repeats().filter(|repeats| trace.is_never_acknowledged(repeats)) {
         return Some(explain_repeats(settings, trace, &repeats));
     }
 

@@ -57,6 +57,18 @@ impl Trace {
         traffic.sent.values().find_map(|contents| self.repeats_on_link(&traffic, contents))
     }
 
+    /// Whether the repeated message is a request, and the peer replies to none. Only that tells retries from a
+    /// forwarding loop whose nodes send on a timer.
+    pub(crate) fn is_never_acknowledged(&self, repeats: &Repeats) -> bool {
+        let entries = &self.journeys.log.entries;
+        let first = entries.iter().find(|entry| entry.message == repeats.copies.first().copied());
+        let is_request = first.is_some_and(|entry| entry.json()["msg_id"].is_i64());
+
+        let way_back = (Some(repeats.to), Some(repeats.from));
+        let mut from_peer = entries.iter().filter(|entry| (entry.from.server(), entry.to.server()) == way_back);
+        is_request && from_peer.all(|entry| entry.json()["in_reply_to"].is_null())
+    }
+
     fn traffic(&self) -> Option<Traffic> {
         let mut traffic = Traffic::default();
         for (at, message) in self.messages.iter().enumerate().take_while(|(_, sent)| sent.sent_us < self.final_us) {
