@@ -87,7 +87,8 @@ fn a_crash_at_any_step_of_the_conversion_loses_no_key_and_no_ttl() {
 
     let mut crashes_in_checkpoint = 0;
     for steps in 0..30 {
-        let mut sim = Sim::start(Setup { nodes: vec![options], seed: steps, ..Setup::default() });
+        // All runs have one seed, so that they crash at each step of the same conversion.
+        let mut sim = Sim::start(Setup { nodes: vec![options], ..Setup::default() });
         // The machine's monotonic clock is far beyond the TTL, which must not count.
         sim.run_for_ms(10 * TTL_MS);
         for key in 0..KEYS {
