@@ -142,6 +142,13 @@ impl<S: Product> Engine<S> {
             return Ok(part.key);
         }
 
+        // A part that still waits for the disk has no offset, because no peer has seen it.
+        let first = self.replica.next_staged_write(&named, None);
+        let staged = first.and_then(|at| EntryCopy::of(self.replica.staged_write(at)?));
+        if let Some(part) = staged.filter(|part| map.find(Value::Text(&part.key)).is_none()) {
+            return Ok(part.key);
+        }
+
         // The key has the incarnation, because an epoch can outlast the process that counts the generations. If the
         // string limit is as low as on a board, the key is too long, and the part is like that of a board.
         let key = named.key(me, self.gossip.incarnation(), map.part_generation() + 1);

@@ -184,6 +184,38 @@ fn a_gateway_resets_the_part_of_a_board_and_the_board_sees_the_reset_of_another_
     assert_eq!([a.counter(NAME), board.counter(NAME)], [Some(3); 2]);
 }
 
+#[test]
+fn counters_that_are_deleted_while_their_writer_is_down_free_their_capacity() {
+    let mut nodes = Nodes::new(3, Storage::Memory);
+    let names = Vec::from_iter((0..KEYS / 2).map(|number| format!("c{number}")));
+    for name in &names {
+        nodes.execute(0, Operation::CounterAdd { name, delta: 1 });
+    }
+    nodes.run_for_ms(SETTLING_MS);
+
+    nodes.crash(0);
+    for name in &names {
+        nodes.execute(1, Operation::CounterDelete { name });
+    }
+
+    let mut write =
+        |key: &i64| nodes.try_execute(1, Operation::Put { key: Value::Int(*key), value: Value::Int(1), ttl_ms: None });
+    assert_eq!((0..2 * KEYS as i64).take_while(|key| write(key).is_ok()).count(), KEYS);
+}
+
+#[test]
+fn additions_that_wait_for_the_disk_share_one_part_beside_the_resets_of_another_counter() {
+    let mut nodes = Nodes::new(1, Storage::Disk);
+    for _ in 0..10 {
+        nodes.add(0, 1);
+        nodes.execute(0, Operation::CounterAdd { name: "other", delta: 1 });
+        nodes.execute(0, Operation::CounterDelete { name: "other" });
+    }
+    nodes.run_for_ms(SETTLING_MS);
+
+    assert_eq!((nodes.totals(), nodes.parts()), (vec![Some(10)], vec![1]));
+}
+
 /// Each addition is another power of two, so a total is the set of the additions that it includes.
 #[test]
 fn random_additions_resets_partitions_and_restarts_end_with_the_exact_total() {
@@ -231,7 +263,6 @@ fn random_additions_resets_partitions_and_restarts_end_with_the_exact_total() {
 
         nodes.reset(0);
         nodes.run_for_ms(10 * SETTLING_MS);
-        println!("DBG {:?}", nodes.member(0).store().map.stored().collect::<Vec<_>>());
         assert_eq!(nodes.parts(), vec![0; count], "{}", nodes.summary());
     }
 }
