@@ -4,10 +4,9 @@
 //! this module, a key would never expire if all members restarted more often than its TTL.
 //!
 //! A write's timestamp is a reading of its writer's wall clock, so only the writer can compare it with the present. An
-//! expiry is a deletion on all members, and one clock that has jumped must not cause that. The writer therefore counts
-//! only the time that another member's clock confirms. That reading is the member's incarnation, which the programs take
-//! from the wall clock at each start. If no other member has restarted, none confirms anything, and none has to: its own
-//! measure of the TTL is still running.
+//! expiry is a deletion on all members, and one wrong clock should not cause that. The writer therefore counts only the
+//! time up to the start of its longest-running peer, whose own measure covers the rest. That reading is the peer's
+//! incarnation, which the programs take from the wall clock at each start.
 //!
 //! If the writer is gone, the other members do the same in its place. They subtract the maximum clock skew.
 
@@ -17,7 +16,7 @@ use crate::id::NodeIndex;
 use crate::replicated::Product;
 use crate::storage::INCARNATIONS_COUNTED;
 
-/// A member that this process has never heard is gone after this many messages to it.
+/// A member is gone after this many unanswered messages to it.
 const GONE_AFTER_MESSAGES: u8 = 8;
 
 /// What the clocks show about the writes of one row. Both times are comparable with their timestamps.
@@ -46,17 +45,42 @@ impl<S: Product> Engine<S> {
         }
         let skew_us = if is_own { 0 } else { self.config.max_clock_ahead_ms.saturating_mul(1_000) };
 
-        let others = members.ranks().iter().filter(|node| *node != members.me() && *node != row.node);
-        let confirmed_us = others.map(|node| self.start_of(node)).max().unwrap_or(u64::MAX);
+        let confirmed_us = self.earliest_start_of_peers(row.node);
         let is_responsible = is_own || self.is_gone(row.node);
         let proven_us = if is_responsible { clock_us.min(confirmed_us) } else { 0 };
 
         Evidence { proven_us: proven_us.saturating_sub(skew_us), possible_us: clock_us.saturating_sub(skew_us) }
     }
 
-    /// A member's wall clock at its latest start, or 0 if that is unknown.
-    fn start_of(&self, member: NodeIndex) -> u64 {
-        self.gossip.incarnation_of(member).filter(|number| *number > INCARNATIONS_COUNTED).unwrap_or(0)
+    /// The timestamp for a write with a TTL, if this node's clock is behind the starts of all peers. A lower one would
+    /// make the write look as if it preceded them.
+    pub(in crate::engine) fn raised_stamp_us(&self) -> Option<u64> {
+        let clock = &self.replica.causality.clock;
+        let wall_us = clock.wall_us().filter(|_| S::ADJUSTABLE && !self.uses_keyspace())?;
+
+        let starts = || self.starts_of_peers(self.me());
+        let is_behind = starts().all(|start_us| start_us > wall_us);
+        let earliest_us = if is_behind { starts().min()? } else { return None };
+        Some(earliest_us.max(clock.seen()).saturating_add(1))
+    }
+
+    /// The time that the clocks of the peers other than `writer` confirm. A node without such peers trusts its own.
+    fn earliest_start_of_peers(&self, writer: NodeIndex) -> u64 {
+        let has_peers = self.peers_except(writer).next().is_some();
+        if has_peers { self.starts_of_peers(writer).min().unwrap_or(0) } else { u64::MAX }
+    }
+
+    /// The wall clocks of the running peers at their latest starts, or 0 if one is not known yet. Peers that count their
+    /// starts are left out.
+    fn starts_of_peers(&self, except: NodeIndex) -> impl Iterator<Item = u64> {
+        self.peers_except(except).filter(|peer| !self.is_gone(*peer)).filter_map(|peer| {
+            let Some(incarnation) = self.gossip.incarnation_of(peer) else { return Some(0) };
+            (incarnation > INCARNATIONS_COUNTED).then_some(incarnation)
+        })
+    }
+
+    fn peers_except(&self, except: NodeIndex) -> impl Iterator<Item = NodeIndex> {
+        self.replica.causality.members.ranks().iter().filter(move |node| *node != self.me() && *node != except)
     }
 
     fn has_heard(&self, node: NodeIndex) -> bool {

@@ -78,6 +78,31 @@ fn a_key_expires_although_its_writer_never_returns() {
     }
 }
 
+#[test]
+fn a_slow_writer_does_not_shorten_the_measure_of_a_running_peer() {
+    for writer_returns in [true, false] {
+        let mut nodes = Nodes::new(3, Storage::Disk);
+        nodes.execute(1, Operation::Put { key: Value::Int(0), value: Value::Int(0), ttl_ms: None });
+        nodes.run_for_ms(5_000);
+
+        nodes.set_clock(WRITER, Some(-HOUR_US));
+        let deadline_us = nodes.write_with_ttl();
+        nodes.run_for_ms(5_000);
+
+        nodes.crash(WRITER);
+        nodes.restart(1);
+        if writer_returns {
+            nodes.set_clock(WRITER, Some(0));
+            nodes.restart(WRITER);
+        }
+
+        nodes.run_until(deadline_us - 1_000_000);
+        assert_eq!(nodes.copies(), 2 + usize::from(writer_returns));
+        nodes.run_until(deadline_us + 10_000_000);
+        assert_eq!(nodes.copies(), 0);
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClockFault {
     None,
@@ -120,14 +145,12 @@ fn random_restarts_neither_keep_a_key_nor_let_one_wrong_clock_expire_it_early() 
         nodes.restart_in_turn(&all, pause_ms, deadline_us - 1_000_000);
         assert_eq!(nodes.copies(), count, "the key has expired early");
 
-        // A clock that is behind proves nothing. The writer needs its own, and that of one peer.
-        let is_behind = matches!(fault, ClockFault::Offset(..0) | ClockFault::Jump(..0));
-        let is_needed = if faulty == WRITER { matches!(fault, ClockFault::Jump(_)) } else { count == 2 };
-        if is_behind && is_needed {
-            continue;
+        // A clock that is behind delays the expiry until it is corrected.
+        if matches!(fault, ClockFault::Offset(..0) | ClockFault::Jump(..0)) {
+            nodes.set_clock(faulty, Some(0));
         }
 
-        // The writer's next start after the deadline needs a start of a peer after it, by the writer's clock.
+        // The writer's next start after the deadline needs a start of each peer after it, by the writer's clock.
         let late_ms = 3 * count as u64 * pause_ms + if fault == ClockFault::Offset(30_000_000) { 30_000 } else { 0 };
         nodes.restart_in_turn(&all, pause_ms, deadline_us + late_ms * 1_000);
         assert_eq!(nodes.copies(), 0, "the key has not expired");
