@@ -137,3 +137,17 @@ fn a_gateway_keeps_no_tombstones_that_would_fill_a_restarted_board() {
 
     assert!(board.is_settled() && board.store().map.get(Value::Int(-1)).is_some());
 }
+
+#[test]
+fn a_node_that_is_created_in_place_has_its_whole_capacity() {
+    let now = rumormill_core::Now::monotonic_ms(0);
+    let mut place = None;
+    let node = Node::<Heap>::new_in(&mut place, Config::default()).unwrap();
+    let member = node.join("n0", ["n0"], now).unwrap();
+
+    let capacity = member.limits().keys;
+    let put = |key: &i64| Operation::Put { key: Value::Int(*key), value: Value::Int(1), ttl_ms: None };
+    let accepted = (0..=capacity as i64).take_while(|key| member.execute(now, put(key)).is_ok()).count();
+
+    assert_eq!(accepted, capacity);
+}
