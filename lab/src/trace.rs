@@ -235,6 +235,8 @@ pub struct Views {
     /// The groups into which the live nodes had split. No node lists a member of another group, so the groups cannot
     /// reconnect.
     pub parts: Vec<BTreeSet<usize>>,
+    /// The leaving nodes that listed no remaining member at the end, so that nobody could confirm their departure.
+    pub stranded: Vec<usize>,
     /// Cases in which a node listed a member again after learning of its departure, as (time, node, member).
     pub returned: Vec<(Micros, usize, usize)>,
     /// Requests retried at the end, because they were lost with the process that had accepted them.

@@ -106,11 +106,12 @@ fn describe_mistakes(view: &View<'_>, listed: &BTreeSet<usize>) -> Option<String
 }
 
 /// Whether a process was killed, and no remaining process has accepted a message from one in another group. Otherwise a
-/// node has forgotten a member, or the members that left have not passed on what they knew.
+/// node has forgotten a member, or the members that left have not passed on what they knew. A stranded node does not
+/// count, because it waits for members that are gone.
 fn have_never_met(view: &View<'_>) -> bool {
     let trace = view.trace;
     let group = |node: u32, at_us| {
-        if view.uptime.killed_since(node as usize, at_us) {
+        if view.uptime.killed_since(node as usize, at_us) || trace.views.stranded.contains(&(node as usize)) {
             return None;
         }
         trace.views.parts.iter().position(|part| part.contains(&(node as usize)))
@@ -241,6 +242,10 @@ mod tests {
             run.trace.journeys.record_end(at, End::Arrived, 1000);
         }
         assert!(!is_limit(&run), "n1 has forgotten n2");
+
+        run.trace.views.stranded.push(1);
+        assert!(is_limit(&run), "n1 is leaving, and all members that it knows are gone");
+        run.trace.views.stranded.clear();
 
         run.trace.journeys.rejected.insert((1, 2, 6_000_000));
         assert!(is_limit(&run), "n2 has never known the last process of n1");
