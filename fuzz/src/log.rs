@@ -40,7 +40,7 @@ fn check_log_of(level: u8, script: &[u8]) {
     let mut original = Vec::new();
     cluster.with_disk(0, |disk| original.extend(disk.batches().map(|(number, bytes)| (number, bytes.to_vec()))));
     let log = edited(original.clone(), script);
-    let before = State::of(cluster.node(0).joined());
+    let before = shown(&cluster);
 
     cluster.set_disk(0, Disk::new(1_000, 1));
     let recovered = cluster.try_start(0, |seat| {
@@ -51,13 +51,22 @@ fn check_log_of(level: u8, script: &[u8]) {
 
     if log == original {
         assert_eq!(recovered, Ok(()));
-        assert_eq!(State::of(cluster.node(0).joined()), before);
+        assert_eq!(shown(&cluster), before);
     }
     if recovered.is_ok() {
         cluster.start(1, |seat| seat.node_with_options(options(KEYSPACE)));
         cluster.run_for_ms(10_000);
         assert!(log != original || cluster.is_converged(), "{}", cluster.summary());
     }
+}
+
+/// The state of the first node, with the total of its counter in place of the entries. The keyspace hides the parts that
+/// were reset, and the plain map does not.
+fn shown(cluster: &Cluster<Node<Heap>>) -> (State, Option<i128>) {
+    let member = cluster.node(0).joined();
+    let mut state = State::of(member);
+    state.map.retain(|key, _| !key.contains("hits"));
+    (state, member.counter("hits"))
 }
 
 fn options(level: u8) -> Options {
