@@ -49,11 +49,6 @@ impl HybridClock {
         self.wall_us
     }
 
-    /// The largest timestamp that this clock has issued or observed.
-    pub(crate) fn seen(&self) -> u64 {
-        self.seen_us.max(self.last_us)
-    }
-
     /// The largest timestamp that this clock has issued or accepted.
     #[must_use]
     pub fn last(&self) -> u64 {

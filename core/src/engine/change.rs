@@ -123,7 +123,7 @@ impl<S: Product> Engine<S> {
             return Err(WriteError::TooLong);
         }
 
-        let written = self.write_key(key, Some(Value::Text(scratch.as_str())), self.raised_stamp_us(), now)?;
+        let written = self.write_key(key, Some(Value::Text(scratch.as_str())), NEW_TIMESTAMP, now)?;
         self.schedule_expiry_scan(now);
         Ok(written)
     }

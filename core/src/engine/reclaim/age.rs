@@ -52,18 +52,6 @@ impl<S: Product> Engine<S> {
         Evidence { proven_us: proven_us.saturating_sub(skew_us), possible_us: clock_us.saturating_sub(skew_us) }
     }
 
-    /// The timestamp for a write with a TTL, if this node's clock is behind the starts of all peers. A lower one would
-    /// make the write look as if it preceded them.
-    pub(in crate::engine) fn raised_stamp_us(&self) -> Option<u64> {
-        let clock = &self.replica.causality.clock;
-        let wall_us = clock.wall_us().filter(|_| S::ADJUSTABLE && !self.uses_keyspace())?;
-
-        let starts = || self.starts_of_peers(self.me());
-        let is_behind = starts().all(|start_us| start_us > wall_us);
-        let earliest_us = if is_behind { starts().min()? } else { return None };
-        Some(earliest_us.max(clock.seen()).saturating_add(1))
-    }
-
     /// The time that the clocks of the peers other than `writer` confirm. A node without such peers trusts its own.
     fn earliest_start_of_peers(&self, writer: NodeIndex) -> u64 {
         let has_peers = self.peers_except(writer).next().is_some();

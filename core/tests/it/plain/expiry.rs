@@ -83,7 +83,7 @@ fn a_slow_writer_does_not_shorten_the_measure_of_a_running_peer() {
     for writer_returns in [true, false] {
         let mut nodes = Nodes::new(3, Storage::Disk);
         nodes.execute(1, Operation::Put { key: Value::Int(0), value: Value::Int(0), ttl_ms: None });
-        nodes.run_for_ms(5_000);
+        nodes.run_until(2 * HOUR_US as u64);
 
         nodes.set_clock(WRITER, Some(-HOUR_US));
         let deadline_us = nodes.write_with_ttl();
