@@ -51,4 +51,4 @@ pub mod sync;
 #[cfg(test)]
 mod tests;
 
-pub use directory::{AppendError, Directory, OpenError, ReadError};
+pub use directory::{AppendError, Directory, LogFile, OpenError, ReadError};

@@ -174,9 +174,9 @@ pub(crate) struct Log {
 
 impl Log {
     /// Initializes an empty file as an empty log. `key` must be unknown to clients.
-    pub(crate) fn create(disk: &Arc<dyn Disk>, node: &str, key: u32) -> Result<(), Refusal> {
+    pub(crate) fn create(disk: &Arc<dyn Disk>, node: &str, key: u32) -> io::Result<()> {
         disk.write(0, &front::new(node, key))?;
-        Ok(disk.sync()?)
+        disk.sync()
     }
 
     /// Opens and verifies a log. A refused log is left unchanged.

@@ -6,7 +6,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rumormill_store::{AppendError, Directory, OpenError, ReadError};
+use rumormill_core::storage::Heap;
+use rumormill_core::{Config, Node, Now};
+use rumormill_store::node::Disk;
+use rumormill_store::{AppendError, Directory, LogFile, OpenError, ReadError};
 
 /// A temporary directory for one test.
 struct Folder(PathBuf);
@@ -49,6 +52,38 @@ fn every_node_id_gets_its_own_directory() {
     for (id, bytes) in ids.iter().zip(1_u8..) {
         assert_eq!(records(&Directory::open(&parent.0, id).unwrap()), [(1, vec![bytes])], "{id:?}");
     }
+}
+
+#[test]
+fn a_directory_stays_locked_after_its_lock_file_was_deleted() {
+    let parent = Folder::new("unlinked");
+    let mut directory = Directory::open(&parent.0, "n1").unwrap();
+    directory.append(1, b"kept", 0).unwrap();
+
+    fs::remove_file(directory.path().join("lock")).unwrap();
+
+    assert!(matches!(Directory::open(&parent.0, "n1"), Err(OpenError::InUse(_))));
+    drop(directory);
+    assert_eq!(records(&Directory::open(&parent.0, "n1").unwrap()), [(1, b"kept".to_vec())]);
+}
+
+#[test]
+fn a_next_log_is_locked_while_it_is_written_and_deleted_by_a_restart() {
+    let parent = Folder::new("next");
+    let mut disk = Disk::new(Some(parent.0.clone()));
+    let mut node = Node::<Heap>::new(Config { durable: true, ..Config::default() }).unwrap();
+    drop(node.recover("n1", ["n1"]).unwrap());
+    disk.recover(&mut node, || Now::monotonic_ms(0)).unwrap();
+    let folder = disk.folder().unwrap().to_owned();
+
+    disk.switch_to(LogFile::Next, "n1").unwrap();
+    fs::remove_file(folder.join("lock")).unwrap();
+    assert!(matches!(Directory::open(&parent.0, "n1"), Err(OpenError::InUse(_))));
+    assert!(LogFile::Next.path(&folder).exists());
+
+    drop(disk);
+    Directory::open(&parent.0, "n1").unwrap();
+    assert!(!LogFile::Next.path(&folder).exists());
 }
 
 #[test]
