@@ -47,6 +47,13 @@ impl<S: Application> Member<S> {
         self.engine.received_holes()
     }
 
+    /// Whether `member` has skipped superseded changes, and has yet to send the rest of its transfer. Until then, the
+    /// version vector can cover a key of which this node has no version.
+    #[must_use]
+    pub fn awaits_successors_from(&self, member: NodeIndex) -> bool {
+        self.engine.awaits_successors_from(member)
+    }
+
     /// Fetches the writes and deletions of a member that this node is missing although its version vector covers them.
     ///
     /// Pass `starts: true` in the first call, and then `false` until a call returns `true`. This node then has what
