@@ -89,6 +89,8 @@ counts! {
     PrimaryHandedOver = redis_primary_events "handed_over",
     PrimaryUnconfirmed = redis_primary_events "unconfirmed",
     PrimaryDeposed = redis_primary_events "deposed",
+    /// This node has discarded its replica, because that had commands which a former primary never answered.
+    PrimaryDiscarded = redis_primary_events "discarded",
     RedisRead = redis_commands "read",
     RedisWrite = redis_commands "write",
     RedisOther = redis_commands "other",

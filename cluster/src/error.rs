@@ -15,6 +15,9 @@ use tracing::Span;
 /// Each kind of unobserved error is logged at most once in this interval.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
+pub(crate) const NO_MAJORITY: &str = "this node reaches no Redis primary, so no majority of the voters can store the \
+                                      write; retry, or use another node";
+
 /// Why an operation failed. A failed write may still have been applied, unless [`Error::nothing_changed`] is true.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -72,6 +75,9 @@ pub enum Error {
     /// [`Node::leave`](crate::Node::leave) has stopped the node, but it remains a member, because the Redis primary has
     /// no majority without it. The message names the members at fault and the remedies.
     LeaveRefused(String),
+    /// The cluster has a Redis primary, so a majority of its voters must store each write, and this node has not reached
+    /// that primary for 5 s. It is safe to retry.
+    NoMajority,
 }
 
 impl Error {
@@ -132,10 +138,13 @@ impl Display for Error {
                 write!(to, "too long: {member} accepts at most {max_bytes} bytes, measured as JSON")
             }
             Self::Full { table, advice } => write!(to, "capacity exceeded: {table}{advice}"),
+            Self::NoMajority => to.write_str(NO_MAJORITY),
             Self::Busy => to.write_str("the node is busy; retry the write"),
             Self::Stopped => to.write_str("the node is stopping, has stopped, or is no longer a member"),
             Self::Disk(why) => write!(to, "{why}"),
-            Self::Unconfirmed { copies: 0 } => to.write_str("the write is unconfirmed and may have been applied"),
+            Self::Unconfirmed { copies: 0 } => {
+                to.write_str("no disk or no majority has confirmed the write in time; it may have been applied")
+            }
             Self::Unconfirmed { copies: 1 } => to.write_str("only this node is known to store the latest writes"),
             Self::Unconfirmed { copies } => write!(to, "the write was applied, but only {copies} members confirmed it"),
         }

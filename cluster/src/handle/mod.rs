@@ -180,6 +180,10 @@ impl Handle {
             return Err(OpError::Stopping);
         }
 
+        if self.status().replica().is_refetching {
+            return Err(OpError::Refetching);
+        }
+
         let peers = self.status().peers();
         if access == Access::Write && peers.is_replaced {
             return Err(OpError::Replaced);
@@ -193,7 +197,7 @@ impl Handle {
     /// Whether the node has the data of its cluster, as far as it fits. Unlike readiness, this also holds while the
     /// node is full or shutting down.
     pub fn has_caught_up(&self) -> bool {
-        let catch_up = self.status().replica().catch_up.check();
+        let catch_up = self.status().check_data();
         self.status().joining().is_none() && matches!(catch_up, Ok(()) | Err(NotReady::MissingEntries))
     }
 
@@ -327,6 +331,18 @@ impl Handle {
         self.read_keyspace(|member, _, now| read(member, now)).await
     }
 
+    /// Like [`Handle::read`], for the state of the node instead of its data. It also runs while the data is fetched
+    /// again.
+    ///
+    /// # Errors
+    /// The replica task did not answer.
+    pub async fn inspect<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut Member<Heap>, Now) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        self.run(Queue::Reads, |member, _, now| read(member, now)).await
+    }
+
     /// Like [`Handle::read`], with access to the keyspace.
     ///
     /// # Errors
@@ -335,7 +351,11 @@ impl Handle {
         &self,
         read: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,
     ) -> Result<T, OpError> {
-        self.run(Queue::Reads, read).await
+        // The request may have been admitted before a discard.
+        let read = |member: &mut _, keyspace: &mut Keyspace, now| {
+            if keyspace.is_suspended() { Err(OpError::Refetching) } else { Ok(read(member, keyspace, now)) }
+        };
+        self.run(Queue::Reads, read).await?
     }
 
     /// Like [`Handle::read_keyspace`], for one step of a long read. It then yields, because the runtime would otherwise
@@ -389,7 +409,7 @@ impl Handle {
         loop {
             steps += 1;
             let is_last = steps >= CENSUS_STEPS || started.elapsed() >= CENSUS_TIMEOUT;
-            let step = self.read_step(move |member, keyspace, now| {
+            let step = self.run(Queue::Reads, move |member, keyspace, now| {
                 let census = keyspace.census();
                 let sizes = census.step(member, now);
                 if sizes.is_none() && is_last { census.latest() } else { sizes }
@@ -397,12 +417,13 @@ impl Handle {
             if let Some(sizes) = step.await? {
                 return Ok(sizes);
             }
+            tokio::task::yield_now().await;
         }
     }
 
     /// Probes the replica task, and reports whether the node can accept writes.
     pub async fn health(&self) -> Health {
-        let is_alive = self.until(Instant::now() + LIVENESS_TIMEOUT, self.read(|_, _| ())).await == Some(Ok(()));
+        let is_alive = self.until(Instant::now() + LIVENESS_TIMEOUT, self.inspect(|_, _| ())).await == Some(Ok(()));
         let problem = if is_alive { self.status().health().err() } else { Some(NotReady::Unresponsive) };
         let members = self.status().replica().members.len();
         let throttled_by = self.status().replica().throttled_by.clone();

@@ -19,7 +19,7 @@ use crate::replica::Op;
 use crate::transport::CloseReason;
 
 pub(super) async fn members(State(app): State<App>) -> Reply {
-    let standings = app.handle.read(|member, now| {
+    let standings = app.handle.inspect(|member, now| {
         let standing = |node| {
             let Standing { session, agrees, unanswered, heard_ms, .. } = member.standing(node, now.at);
             let fields = json!({"session": session, "agrees": agrees, "unanswered": unanswered, "heard_ms": heard_ms});

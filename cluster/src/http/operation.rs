@@ -39,7 +39,7 @@ const LINES_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 const QUEUED_EVENTS_MAX: usize = 1_024;
 
 pub(super) async fn stats(State(app): State<App>) -> Reply {
-    Ok(json(&app.handle.read(|member, _| json!(member.stats())).await?))
+    Ok(json(&app.handle.inspect(|member, _| json!(member.stats())).await?))
 }
 
 /// The description of this API. `tests/it/openapi.rs` checks it against the routes.
@@ -51,7 +51,7 @@ pub(super) async fn openapi() -> Response<Body> {
 /// The value and the source of each option.
 pub(super) async fn options(State(app): State<App>) -> Reply {
     let options = Arc::clone(&app.config.options);
-    let options = app.handle.read(move |member, _| in_force::current(&options, member.config(), member.limits()));
+    let options = app.handle.inspect(move |member, _| in_force::current(&options, member.config(), member.limits()));
     Ok(json(&options.await?))
 }
 

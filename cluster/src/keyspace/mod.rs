@@ -88,6 +88,8 @@ pub struct Keyspace {
     /// Keys that appeared to have expired when one of their parts reached a node that [awaits
     /// renewals](Member::awaits_renewals), with the author of that part.
     postponed: BTreeMap<Key<'static>, String>,
+    /// See [`Keyspace::suspend`].
+    is_suspended: bool,
 }
 
 impl Keyspace {
@@ -117,7 +119,29 @@ impl Keyspace {
             key_buffer: String::new(),
             author_buffer: String::new(),
             postponed: BTreeMap::new(),
+            is_suspended: false,
         }
+    }
+
+    /// Ignores the store until [`Keyspace::resume`], because it is being replaced. Watches over HTTP start again. The
+    /// library's index keeps its values, so that its readers never see an empty store.
+    pub(crate) fn suspend(&mut self) {
+        self.is_suspended = true;
+        self.postponed.clear();
+        self.restart_scans();
+        self.note_missed_events();
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.is_suspended
+    }
+
+    /// Reports the differences between the old store and the new one like missed events.
+    pub(crate) fn resume(&mut self, member: &Member<Heap>) {
+        self.is_suspended = false;
+        self.restart_scans();
+        self.note_missed_events();
+        self.publish(&Event::Lagged { missed: member.store().map.live_fill().entries.used as u64 });
     }
 
     pub fn changelog(&mut self) -> &mut Changelog {
@@ -148,7 +172,8 @@ impl Keyspace {
 
     /// Passes the core's next timer to the index. Call it after [`Keyspace::apply_events`].
     pub(crate) fn note_next_timer(&self, node: &Node<Heap>) {
-        if self.index.stores_values() && self.resync.is_none() && !node.member().is_some_and(Member::awaits_renewals) {
+        let is_current = self.resync.is_none() && !self.is_suspended;
+        if self.index.stores_values() && is_current && !node.member().is_some_and(Member::awaits_renewals) {
             self.index.set_next_timer(node.poll_timeout().map(|wakeup| wakeup.at));
         }
     }
@@ -181,7 +206,7 @@ impl Keyspace {
         node: &mut Node<Heap>,
         mut on_membership: impl FnMut(&str, bool, &str),
     ) -> bool {
-        let is_observed = self.is_observed();
+        let is_observed = self.is_observed() && !self.is_suspended;
         let mut batch = Batch::default();
         let mut has_lagged = false;
 
@@ -197,7 +222,9 @@ impl Keyspace {
                     has_lagged = true;
                     self.note_missed_events();
                 }
-                self.publish(&event);
+                if !self.is_suspended {
+                    self.publish(&event);
+                }
                 continue;
             };
 
@@ -230,6 +257,9 @@ impl Keyspace {
 
     /// Handles the write or deletion of the store's entry with this key.
     fn apply_entry(&mut self, entry: Value<'_>, author: &str, member: &Member<Heap>, batch: &mut Batch) {
+        if self.is_suspended {
+            return;
+        }
         self.versions.update(entry);
         let Some(subject) = Subject::of(entry) else { return };
         self.lists.fields.update(entry);
@@ -291,9 +321,8 @@ impl Keyspace {
         self.scan_index.clear();
         self.versions.update_all();
         self.index.notify_key_watches();
-        if self.index.stores_values() {
-            self.resync = Some((Resync::START, Instant::now()));
-        }
+        let needs_resync = self.index.stores_values() && !self.is_suspended;
+        self.resync = needs_resync.then(|| (Resync::START, Instant::now()));
     }
 
     /// Passes the current value of a subject to everything that depends on it.

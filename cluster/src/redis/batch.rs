@@ -257,6 +257,9 @@ impl Job for Batch {
             }
         }
 
+        // The batch may have been queued before a discard.
+        self.session.restrictions.is_loading |= node.quorum.is_refetching();
+
         self.set_memory_limits();
         let queued_before = self.session.queued();
         self.session.run_batch(&mut self.requests, node);

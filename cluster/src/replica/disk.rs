@@ -59,11 +59,27 @@ impl DiskWriter {
         let counts = Arc::clone(&self.counts);
         self.write = Some(task::spawn_blocking(move || {
             let started = Instant::now();
+            #[cfg(test)]
+            if crate::test_support::disks::is_full(write.folder()) {
+                return (write.reject(), guard);
+            }
             let written = write.run();
             counts.add(Count::DiskMicros, started.elapsed().as_micros() as u64);
             (written, guard)
         }));
         true
+    }
+
+    /// Runs a function with the disk on a blocking thread. No write may be in flight.
+    pub(super) async fn lend<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut Disk) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let mut disk = std::mem::replace(&mut self.disk, Disk::new(None));
+        let guard = self.guard.clone();
+        let (result, disk, _guard) = task::spawn_blocking(move || (work(&mut disk), disk, guard)).await?;
+        self.disk = disk;
+        Ok(result)
     }
 
     /// Waits for the write in flight. Never resolves if there is none. Cancelling the call loses nothing.

@@ -139,6 +139,11 @@ pub(crate) struct Evictor {
 }
 
 impl Evictor {
+    /// Forgets the latest eviction, whose core has been replaced.
+    pub(super) fn forget_eviction(&mut self) {
+        self.last_eviction = None;
+    }
+
     pub(crate) fn new(config: &Config, access_times: Option<Arc<AccessTimes>>, messenger: &Arc<Messenger>) -> Self {
         if let Some(access_times) = access_times.clone() {
             messenger.listen(Topic::Touch, move |_, touches| access_times.receive(touches));

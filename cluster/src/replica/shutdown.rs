@@ -19,9 +19,15 @@ impl Replica {
         let since_us = now.at.as_micros().saturating_sub(since.elapsed().as_micros() as u64);
         let Some(member) = self.node.member_mut() else { return true };
 
+        // A new replica has nothing that the others are missing.
+        if self.quorum.is_refetching() {
+            self.is_handed_over = true;
+            return true;
+        }
+
         // Peers receive only committed changes. While writes are queued or staged, a peer that agrees is missing them.
         let is_saved = self.counter_batches.is_empty() && !member.is_waiting_for_disk();
-        if is_saved {
+        if is_saved && !self.quorum.has_held_replies() {
             // With a single connection, the core would wait for unreachable members that cannot take the data anyway.
             let only_peer = if self.outbox.peers().len() == 1 { self.outbox.peers().next() } else { None };
             let only_peer = only_peer.and_then(|peer| member.index_of(peer));

@@ -73,7 +73,7 @@ impl Status {
         if self.process().phase > Phase::Serving || self.has_stopped() {
             return Err(NotReady::Stopping);
         }
-        self.replica().catch_up.check()?;
+        self.check_data()?;
         if !self.process().is_application_ready {
             return Err(NotReady::Application);
         }
@@ -101,7 +101,12 @@ impl Status {
     /// The part of readiness that decides whether the node is a member and has the cluster's data.
     pub(crate) fn joined(&self) -> Result<(), NotReady> {
         self.check_membership()?;
-        self.replica().catch_up.check()
+        self.check_data()
+    }
+
+    pub(crate) fn check_data(&self) -> Result<(), NotReady> {
+        let replica = self.replica();
+        if replica.is_refetching { Err(NotReady::Behind) } else { replica.catch_up.check() }
     }
 
     /// Why the other members no longer send their writes to this node.

@@ -39,7 +39,7 @@ impl Log {
     pub(crate) fn capture() -> Self {
         let buffer = Buffer::default();
         let writer = buffer.clone();
-        let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
+        let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
         let guard = tracing::subscriber::set_default(subscriber);
         Self { buffer, _guard: guard, _second: Dispatch::new(NoSubscriber::new()) }
     }

@@ -1,7 +1,6 @@
 //! `--redis-primary majority` keeps every acknowledged write, and needs an operator only if a majority is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use rumormill_core::Strategy;
@@ -31,16 +30,6 @@ fn add_numbers(key: &str, len: usize) -> String {
 }
 
 impl World {
-    /// Starts `size` of five nodes. The first three are the seeds, and unreachable members are evicted.
-    fn start(mut self, size: usize) -> Self {
-        self.configure = |config| {
-            config.seeds.truncate(3);
-            config.evict_after = Some(Duration::from_secs(15));
-        };
-        self.restart(0..size);
-        self
-    }
-
     /// Makes the first increment of the key `n`, and checks that `n1` is the primary.
     #[track_caller]
     fn expect_first_node_to_serve(&mut self) {
@@ -56,24 +45,6 @@ impl World {
             let key = Key::new(0, self.below(1_000).to_string().as_bytes()).into_owned();
             let value = Restored::String(vec![b'x'; 4_000]);
             self.submit(at, Op::Restore { key, value, ttl_ms: None });
-        }
-    }
-
-    /// As after SIGTERM with `--forget-after`.
-    fn terminate(&self, at: usize) {
-        self.node(at).supervisor.shut_down(if self.folder.is_some() { Shutdown::Stop } else { Shutdown::Leave });
-    }
-
-    fn stop(&mut self, at: usize) {
-        self.terminate(at);
-        self.until(30, |world| world.processes[at].is_none());
-    }
-
-    /// Crashes a node, and deletes its data directory.
-    fn wipe(&mut self, at: usize) {
-        self.crash(at);
-        if let Some(folder) = &self.folder {
-            let _ = std::fs::remove_dir_all(folder.join(NAMES[at]));
         }
     }
 
@@ -112,16 +83,6 @@ impl World {
             }
             10 => self.revive_first(*size),
             _ => self.heal(*size),
-        }
-    }
-
-    /// Restores the network, starts the first `size` nodes, and resumes all that are paused.
-    fn heal(&mut self, size: usize) {
-        self.block(|_, _| false);
-        for at in 0..self.processes.len() {
-            if at < size || self.processes[at].is_some() {
-                self.revive(at);
-            }
         }
     }
 }
@@ -275,7 +236,7 @@ fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one
                 break;
             }
 
-            // The former primary may deliver the transaction from its disk.
+            // The former primary may have the transaction on its disk.
             world.revive(primary);
             for _ in 0..30 {
                 check(&mut world);
@@ -591,13 +552,13 @@ fn overfull_stores_elect_a_primary_that_only_deletes() {
     world.restart(0..3);
     assert_eq!(world.ask(0, "SET a 1"), "+OK");
 
-    // Each isolated node accepts 80 keys, which together exceed the limit of 100.
+    // Each isolated node executes 80 writes before it notices, which together exceed the limit of 100.
     world.block(|_, _| true);
-    world.run(5);
     for number in 0..240 {
         let key = Key::new(0, number.to_string().as_bytes()).into_owned();
         world.submit(number % 3, Op::SetInteger { key, value: 1, ttl_ms: None });
     }
+    world.run(5);
     world.heal(3);
     world.until(40, World::is_settled);
 

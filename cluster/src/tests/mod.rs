@@ -13,6 +13,8 @@ mod failover;
 mod joining;
 mod large_entries;
 #[cfg(feature = "redis")]
+mod late_commands;
+#[cfg(feature = "redis")]
 mod leaving;
 mod load;
 mod lossy;

@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::protocol::ballot::PrimaryMode;
 use crate::redis::tests::Port;
 use crate::replica::Op;
+use crate::supervisor::Shutdown;
 
 pub(super) const NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 const STEP: Duration = Duration::from_millis(50);
@@ -158,6 +159,68 @@ impl World {
     pub(super) fn crash(&mut self, at: usize) {
         self.cluster.network.kill(key(NAMES[at]));
         self.processes[at] = None;
+    }
+
+    /// Starts `size` of five nodes. The first three are the seeds, and unreachable members are evicted.
+    pub(super) fn start(mut self, size: usize) -> Self {
+        self.configure = |config| {
+            config.seeds.truncate(3);
+            config.evict_after = Some(Duration::from_secs(15));
+        };
+        self.restart(0..size);
+        self
+    }
+
+    /// As after SIGTERM with `--forget-after`.
+    pub(super) fn terminate(&self, at: usize) {
+        self.node(at).supervisor.shut_down(if self.folder.is_some() { Shutdown::Stop } else { Shutdown::Leave });
+    }
+
+    pub(super) fn stop(&mut self, at: usize) {
+        self.terminate(at);
+        self.until(30, |world| world.processes[at].is_none());
+    }
+
+    /// Crashes a node, and deletes its data directory.
+    pub(super) fn wipe(&mut self, at: usize) {
+        self.crash(at);
+        if let Some(folder) = self.directory(at) {
+            let _ = std::fs::remove_dir_all(folder);
+        }
+    }
+
+    /// Restores the network, starts the first `size` nodes, and resumes all that are paused.
+    pub(super) fn heal(&mut self, size: usize) {
+        self.block(|_, _| false);
+        for at in 0..self.processes.len() {
+            if at < size || self.processes[at].is_some() {
+                self.revive(at);
+            }
+        }
+    }
+
+    /// As `Node::leave`.
+    pub(super) fn leave_and_stop(&self, at: usize) {
+        self.node(at).supervisor.shut_down(Shutdown::Leave);
+    }
+
+    /// The data directory of a node, if the nodes have disks.
+    pub(super) fn directory(&self, at: usize) -> Option<PathBuf> {
+        Some(self.folder.as_ref()?.join(NAMES[at]))
+    }
+
+    /// Whether a node is neither down nor paused.
+    pub(super) fn is_running(&self, at: usize) -> bool {
+        self.processes.get(at).and_then(Option::as_ref).is_some_and(|process| process.paused_at.is_none())
+    }
+
+    /// Starts a task in the process of a node.
+    pub(super) fn spawn<T: Send + 'static>(
+        &self,
+        at: usize,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.processes[at].as_ref().unwrap().runtime.spawn(task)
     }
 
     pub(super) fn pause(&mut self, at: usize) {

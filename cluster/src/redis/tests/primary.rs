@@ -307,7 +307,7 @@ async fn forwarded_clients_with_unread_pipelines_behind_a_wait_are_limited() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edit_stays_local_and_available_without_a_primary() {
+async fn an_edit_is_refused_without_a_primary_and_confirmed_with_one() {
     let (network, [one, two, _three]) = cluster().await;
     network.cut_off(one.key);
     sleep(15 * SECOND).await;
@@ -315,11 +315,13 @@ async fn an_edit_stays_local_and_available_without_a_primary() {
 
     // An edit is what HTTP and the library write.
     let key = rumormill_core::typed::Key::new(0, b"n").into_owned();
-    one.supervisor.handle().execute(Op::Edit { key, edit: Edit::Increment { delta: 5 }, ttl_ms: None }).await.unwrap();
+    let increment = || Op::Edit { key: key.clone(), edit: Edit::Increment { delta: 5 }, ttl_ms: None };
+    assert_eq!(one.supervisor.handle().execute(increment()).await, Err(crate::replica::OpError::NoMajority));
     two.connect().expect("INCR n => :1").await;
 
     network.heal(one.key);
     sleep(30 * SECOND).await;
+    one.supervisor.handle().execute(increment()).await.unwrap();
     two.connect().expect("GET n => 6").await;
 }
 
