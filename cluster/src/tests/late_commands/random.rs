@@ -1,5 +1,7 @@
 //! Random faults that aim at the primary, and at members that are fetching their data again.
 
+use std::time::Duration;
+
 use super::super::key;
 use super::super::world::{Disks, NAMES, STEPS_PER_SECOND, World};
 use super::history::History;
@@ -19,6 +21,16 @@ struct Nemesis {
     /// No node has lost its storage since all were voters, which is the condition of the guarantee.
     may_lose: bool,
     was_refetching: [bool; NAMES.len()],
+}
+
+impl World {
+    /// Whether a node has stored a round of the term that it claims, and does not serve yet.
+    fn is_taking_over(&self, at: usize) -> bool {
+        let Some(process) = &self.processes[at] else { return false };
+        let ballot = &process.node.handle.status().process().election.ballot;
+        let claim = ballot.claim_of(NAMES[at]).filter(|claim| !claim.is_elected());
+        claim.zip(ballot.standing.as_ref()).is_some_and(|(claim, standing)| standing.base == claim.since)
+    }
 }
 
 impl Nemesis {
@@ -115,6 +127,27 @@ impl Nemesis {
         }
     }
 
+    /// Sometimes hits a claimant that has taken over, and whose term no majority is known to store.
+    fn disturb_take_overs(&mut self, world: &mut World) {
+        let Some(at) = (0..NAMES.len()).find(|at| world.is_taking_over(*at)) else { return };
+        let other = world.below(self.size);
+
+        let fault = world.below(12);
+        if fault < 4 {
+            tracing::info!(world.step, fault, at, other, "during a take-over");
+        }
+        match fault {
+            0 => self.crash(world, at, false),
+            // The other node may be the former primary.
+            1 | 2 => world.block(|from, to| [at, other].contains(&from) != [at, other].contains(&to)),
+            3 => {
+                world.heal(self.size);
+                Self::fill_disk(world, other);
+            }
+            _ => {}
+        }
+    }
+
     /// Restores the network, and starts the nodes. With `is_thorough`, it also repairs slow links and full disks.
     fn heal(&self, world: &mut World, is_thorough: bool) {
         world.heal(self.size);
@@ -133,6 +166,7 @@ impl Nemesis {
         for _ in 0..world.below((seconds * STEPS_PER_SECOND) as usize) {
             history.step(world);
             self.disturb_fetches(world);
+            self.disturb_take_overs(world);
             self.may_lose |= world.processes.iter().flatten().count() == self.size && world.is_settled();
         }
     }
@@ -150,6 +184,8 @@ fn random_faults_lose_no_acknowledged_write_and_bring_back_no_late_command() {
         let mut history = History::default();
         let mut nemesis = Nemesis { size, may_lose: true, was_refetching: Default::default() };
         fill(&mut world, 0);
+        let latency_ms = [0, 20, 70][world.below(3)];
+        world.cluster.network.set_latency(Duration::from_millis(latency_ms));
 
         // A failover takes a little over 4 s, so the pauses end in every phase of it.
         for _ in 0..8 {
