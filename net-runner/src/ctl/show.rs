@@ -128,7 +128,7 @@ fn members(answer: &Value) -> String {
     }
     match answer["redis_voters"].as_array().map(Vec::as_slice) {
         None => {}
-        Some([]) => text += "Redis voters: none, so writes are not confirmed\n",
+        Some([]) => text += "Redis voters: none\n",
         Some(names) => text += &format!("Redis voters: {}\n", names.iter().map(plain).collect::<Vec<_>>().join(", ")),
     }
     text
