@@ -70,14 +70,17 @@ class Group:
         """Whether the loss of any one server would be followed by a failover."""
         raise NotImplementedError
 
-    def start(self, hosts: Iterable[str]) -> None:
+    def launch(self, host: str) -> None:
         environment = {"PATH": os.environ["PATH"]}
+        with (self.folder / f"{host}.log").open("a") as log:
+            self.processes[host] = [
+                subprocess.Popen(command, cwd=self.folder, env=environment, stdout=log, stderr=log)
+                for command in self.commands(host)
+            ]
+
+    def start(self, hosts: Iterable[str]) -> None:
         for host in hosts:
-            with (self.folder / f"{host}.log").open("a") as log:
-                self.processes[host] = [
-                    subprocess.Popen(command, cwd=self.folder, env=environment, stdout=log, stderr=log)
-                    for command in self.commands(host)
-                ]
+            self.launch(host)
         until("the servers have settled", self.is_settled)
 
     def stop(self, host: str, how: signal.Signals = signal.SIGTERM) -> None:

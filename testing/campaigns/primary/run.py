@@ -10,10 +10,12 @@
     faults      locks, INCR and SADD in random faults, beside Redis with Sentinel and min-replicas-to-write 1
     failover    pauses and lost writes, beside Redis with Sentinel
     throughput  direct and forwarded clients, beside --baseline and Redis with WAIT 1 after each write
+    writes      SET and HTTP PUT with disks, beside a Redis with two replicas and appendfsync always
+    returns     how long a former primary with a million keys takes to drop a command, beside Redis
 
-The last two need a release build and a quiet machine. Runs as root in a private network namespace, with:
+The last four need a release build and a quiet machine. Runs as root in a private network namespace, with:
 
-    apt-get install nftables redis-server ruby-redis nodejs npm
+    apt-get install nftables redis-server ruby-redis nodejs npm apache2-utils
     pip install redis
     npm install --prefix DIR ioredis redis && export NODE_PATH=DIR/node_modules
 """
@@ -40,6 +42,7 @@ from typing import Any
 
 from contention import History, inject
 from groups import DATA_PORT, HOSTS, PASSWORD, UNAVAILABLE, Group, Nodes, Sentinels, connect, heal, isolate, until
+from speed import compare_returns, compare_writes
 
 HERE = Path(__file__).resolve().parent
 PARTITION_S = 15
@@ -288,8 +291,17 @@ def throughput(options: argparse.Namespace) -> None:
             compare(f"{storage}, Redis with WAIT 1", servers)
 
 
+def writes(options: argparse.Namespace) -> None:
+    compare_writes(folder, options.program, options.runs)
+
+
+def returns(options: argparse.Namespace) -> None:
+    compare_returns(folder, options.program, options.runs)
+
+
 def main() -> int:
-    parts = {part.__name__: part for part in [restarts, rotation, stalled, clients, faults, failover, throughput]}
+    all_parts = [restarts, rotation, stalled, clients, faults, failover, throughput, writes, returns]
+    parts = {part.__name__: part for part in all_parts}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", default=list(parts), metavar="PART")
     parser.add_argument("--program", type=Path, default=HERE.parents[2] / "target/debug/rumormill-net")

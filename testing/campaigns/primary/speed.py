@@ -1,0 +1,94 @@
+"""The speed of three durable nodes with a majority, beside a Redis that has two replicas and waits for neither."""
+
+import re
+import signal
+import statistics
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from groups import HOSTS, PASSWORD, Group, Nodes, Sentinels, connect, heal, isolate, until
+
+VALUE_BYTES = 100
+KEYS = 1_000_000
+# The title, the clients, the depth of their pipelines, and the number of requests.
+LOADS = [("50 clients", 50, 1, 60_000), ("50 clients, -P 16", 50, 16, 400_000), ("one client", 1, 1, 3_000)]
+
+
+def set_rate(host: str, clients: int, depth: int, requests: int) -> float:
+    options = f"-h {host} -a {PASSWORD} -t set -d {VALUE_BYTES} -r 100000 -c {clients} -P {depth} -n {requests} --csv"
+    return float(subprocess.check_output(["redis-benchmark", *options.split()], text=True).split('"')[-14])
+
+
+def put_rate(host: str, clients: int, requests: int, body: Path) -> float:
+    options = ["-k", "-c", str(clients), "-n", str(requests), "-u", str(body), "-H", f"Authorization: Bearer {PASSWORD}"]
+    report = subprocess.check_output(["ab", "-q", *options, f"http://{host}:7118/keys/key"], text=True)
+    assert "Non-2xx" not in report, report
+    return float(re.findall(r"Requests per second: +(\S+)", report)[0])
+
+
+def follower(group: Group) -> str:
+    return next(host for host in HOSTS if host != group.primary())
+
+
+def compare_writes(folder: Callable[[], Path], program: Path, runs: int) -> None:
+    """Prints the median rates. The servers take turns, so that both meet the same state of the machine."""
+    rates: dict[str, list[float]] = {}
+    body = folder() / "body"
+    body.write_text("x" * VALUE_BYTES)
+
+    for _ in range(runs):
+        with Nodes(folder(), program) as nodes:
+            for place, host in [("primary", nodes.primary()), ("follower", follower(nodes))]:
+                for title, clients, depth, requests in LOADS:
+                    rates.setdefault(f"{title}: SET at the {place}", []).append(set_rate(host, clients, depth, requests))
+                    if depth == 1:
+                        rate = put_rate(host, clients, requests, body)
+                        rates.setdefault(f"{title}: PUT at the {place}", []).append(rate)
+        with Sentinels(folder()) as servers:
+            for title, *load in LOADS:
+                rates.setdefault(f"{title}: Redis", []).append(set_rate(servers.primary(), *load))
+
+    for title, found in sorted(rates.items()):
+        print(f"{title}: {statistics.median(found):,.0f}/s, from {min(found):,.0f} to {max(found):,.0f}")
+
+
+def time_return(group: Group, is_back: Callable[[str], bool]) -> float:
+    """Crashes a primary with a command that no other server has, and times its return after the failover."""
+    old = group.primary()
+    with connect(old).pipeline(transaction=False) as pipeline:
+        for key in range(KEYS):
+            pipeline.set(f"key:{key:016}", "x" * VALUE_BYTES)
+            if key % 1_000 == 999:
+                pipeline.execute()
+    until("all servers have the keys", lambda: connect(old).wait(2, 1_000) == 2)
+
+    isolate(old)
+    connection = connect(old).connection_pool.get_connection("SET")
+    connection.send_command("SET", "late", 1)
+    time.sleep(0.5)
+    group.stop(old, signal.SIGKILL)
+    heal()
+    until("the failover", lambda: group.locate() not in (None, old) and connect(group.primary()).set("after", 1))
+
+    started = time.monotonic()
+    group.launch(old)
+    until("the return", lambda: is_back(old))
+    return time.monotonic() - started
+
+
+def compare_returns(folder: Callable[[], Path], program: Path, runs: int) -> None:
+    """Prints the seconds from the start of a former primary until it has its successor's data, and not its own."""
+
+    def is_replica(host: str) -> bool:
+        server = connect(host)
+        return server.info("replication").get("master_link_status") == "up" and not server.exists("late")
+
+    for _ in range(runs):
+        with Nodes(folder(), program) as nodes:
+            ours = time_return(nodes, lambda host: nodes.ctl(host, "ready").returncode == 0)
+            assert not connect(nodes.primary()).exists("late")
+        with Sentinels(folder()) as servers:
+            theirs = time_return(servers, is_replica)
+        print(f"a former primary with {KEYS:,} keys is back after {ours:.1f} s, and that of Redis after {theirs:.1f} s")
