@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rumormill_core::id::NodeIndex;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Config, Member, Now, Value};
-use rumormill_seal::{Seal, ShortTag};
+use rumormill_seal::Seal;
 
 const IDS: [&str; 8] = ["gate", "p1", "p2", "s1", "s2", "s3", "s4", "s5"];
 const GATEWAY: usize = 0;
@@ -158,7 +158,7 @@ fn encode_frame(datagram: &[u8]) -> Vec<u8> {
 
 struct Field {
     gate: Member<Heap>,
-    seal: Seal<ShortTag, 8>,
+    seal: Seal<8>,
     /// All nodes except the gateway.
     nodes: Vec<Node>,
     boards: Boards,

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant as Clock, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Change, Config, Instant, Member, Now, Value};
-use rumormill_seal::{Seal, ShortTag};
+use rumormill_seal::Seal;
 
 /// All members, sorted and identical on each node, with their addresses as seen by the servers.
 const IDS: [&str; 3] = ["cellar", "office", "porch"];
@@ -48,7 +48,7 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
 
     // Must increase with each start, because peers reject a reused incarnation.
     let incarnation = now().wall_us.ok_or("the clock is before 1970")?;
-    let mut seal = Seal::<ShortTag, 2>::new(SECRET, me as u16, incarnation)?;
+    let mut seal = Seal::<2>::new(SECRET, me as u16, incarnation)?;
     let config = Config { incarnation, seed: incarnation ^ (me as u64) << 48, ..Config::default() };
     let mut node = Member::<Heap>::join(config, IDS[me], IDS, now())?;
 

@@ -1,7 +1,7 @@
 //! Checks sealed datagrams: only bytes that a node sealed can be opened, and no input prevents the next valid datagram
 //! from being opened. The same holds for a node that overhears.
 
-use rumormill_seal::{Overheard, Seal, ShortTag};
+use rumormill_seal::{Overheard, Seal};
 
 /// Checks truncated, corrupted and arbitrary datagrams. The first byte selects where a valid datagram is truncated. The
 /// other bytes corrupt the datagram, and are also tried as a datagram of their own.
@@ -11,11 +11,11 @@ use rumormill_seal::{Overheard, Seal, ShortTag};
 pub fn check(bytes: &[u8]) {
     // The secret depends on the input. Otherwise the fuzzer would learn the right tag by observing the comparison.
     let secret = &[&b"the secret of this test"[..], bytes].concat();
-    let mut one = Seal::<ShortTag, 2>::new(secret, 1, 5).expect("the secret and session are valid");
-    let mut two = Seal::<ShortTag, 2>::new(secret, 2, 300).expect("the secret and session are valid");
+    let mut one = Seal::<2>::new(secret, 1, 5).expect("the secret and session are valid");
+    let mut two = Seal::<2>::new(secret, 2, 300).expect("the secret and session are valid");
     assert!(two.open(&mut bytes.to_vec()).is_err(), "a forged datagram was opened");
 
-    let listener = Seal::<ShortTag, 2>::new(secret, 0, 1).expect("the secret and session are valid");
+    let listener = Seal::<2>::new(secret, 0, 1).expect("the secret and session are valid");
     let mut overheard = Overheard::<3>::new();
     let mut overhears = |datagram: &[u8]| listener.overhear(&mut overheard, 2, &mut datagram.to_vec()).is_ok();
     assert!(!overhears(bytes), "a forged datagram was overheard");

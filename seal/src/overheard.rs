@@ -1,10 +1,11 @@
 //! Opens datagrams that are addressed to other nodes.
 
+use crate::cipher::Nonce;
 use crate::window::Window;
-use crate::{Address, Dropped, KEY_BYTES, Key, ParsedHeader, Seal, Sequence, TagLen, decrypt, derive_key};
+use crate::{Address, Dropped, ParsedHeader, Seal, Sequence};
 
 /// The replay protection of [`Seal::overhear`], for a cluster whose addresses are below `NODES`. It takes
-/// `NODES × (24 + 8 × NODES)` bytes. Keep one for as long as its [`Seal`].
+/// `NODES × (8 + 8 × NODES)` bytes. Keep one for as long as its [`Seal`].
 #[derive(Clone)]
 pub struct Overheard<const NODES: usize> {
     senders: [Sender<NODES>; NODES],
@@ -14,7 +15,6 @@ pub struct Overheard<const NODES: usize> {
 struct Sender<const NODES: usize> {
     /// The newest session with an overheard datagram; 0 for none.
     session: u64,
-    key: Key,
     /// The highest sequence number of that session for each receiver.
     highest: [u64; NODES],
 }
@@ -23,7 +23,7 @@ impl<const NODES: usize> Overheard<NODES> {
     /// Creates the state of a node that has overheard nothing.
     #[must_use]
     pub const fn new() -> Self {
-        Self { senders: [Sender { session: 0, key: [0; KEY_BYTES], highest: [0; NODES] }; NODES] }
+        Self { senders: [Sender { session: 0, highest: [0; NODES] }; NODES] }
     }
 }
 
@@ -33,14 +33,13 @@ impl<const NODES: usize> Default for Overheard<NODES> {
     }
 }
 
-/// Omits the keys.
 impl<const NODES: usize> core::fmt::Debug for Overheard<NODES> {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.debug_struct("Overheard").finish_non_exhaustive()
     }
 }
 
-impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
+impl<const PEERS: usize> Seal<PEERS> {
     /// Like [`Seal::open`], for a datagram between two other nodes. `to` is its receiver according to the radio, and is
     /// authenticated with the datagram.
     ///
@@ -75,11 +74,7 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         }
 
         // Only an authentic datagram may change the state, so this is a copy.
-        let mut sender = if session == known.session {
-            *known
-        } else {
-            Sender { session, key: derive_key(&self.root, header.from, session), highest: [0; NODES] }
-        };
+        let mut sender = if session == known.session { *known } else { Sender { session, highest: [0; NODES] } };
 
         let highest = sender.highest.get_mut(usize::from(to)).ok_or(Dropped::TooManyPeers)?;
         let number = match header.sequence {
@@ -91,7 +86,7 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         }
         *highest = number;
 
-        let message = decrypt::<M>(&sender.key, to, number, header.len, datagram)?;
+        let message = self.key.decrypt(header.len, Nonce { to, session, number }, datagram)?;
         *known = sender;
         Ok((header.from, message))
     }

@@ -299,7 +299,7 @@ impl<const WORD: usize> Trial<WORD> {
 }
 
 #[test]
-fn both_waits_keep_their_promises_and_no_nonce_repeats() {
+fn both_waits_keep_their_promises_and_no_sequence_number_repeats() {
     let trials =
         [Trial::<1>::run, Trial::<2>::run, Trial::<4>::run, Trial::<8>::run, Trial::<16>::run, Trial::<32>::run];
     for seed in seeds(sample(30)) {

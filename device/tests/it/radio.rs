@@ -7,7 +7,7 @@ use rumormill_core::id::NodeIndex;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Change, Config, Instant, Member, Now, Rejected, Transmit, Value, fixed_storage};
 use rumormill_device::{Device, ReceiveError, buffer_bytes};
-use rumormill_seal::{Seal, ShortTag};
+use rumormill_seal::Seal;
 use rumormill_sim::seeds::{is_full, reseed, seeds};
 use rumormill_sim::{Cluster, Delay, Links, Machine, Seat, State};
 
@@ -31,7 +31,7 @@ const SEALED: u8 = 2;
 enum Node {
     Sensor(Box<Device<'static, Sensor, Flash, 7, { buffer_bytes(&Sensor::LIMITS) }>>, Flash),
     /// The gateway exchanges datagrams with sensors and lines with processes.
-    Gate(Box<Member<Heap>>, Box<Seal<ShortTag, 8>>),
+    Gate(Box<Member<Heap>>, Box<Seal<8>>),
     Process(Box<Member<Heap>>),
 }
 

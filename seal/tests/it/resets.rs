@@ -1,13 +1,13 @@
-//! A million starts with arbitrary resets: no key and nonce are reused, and no message is accepted twice.
+//! A million starts with arbitrary resets: no session is reused, and no message is accepted twice.
 
 use std::collections::HashSet;
 
-use rumormill_seal::{CELL_BYTES, Cells, Seal, ShortTag, next_session};
+use rumormill_seal::{CELL_BYTES, Cells, Seal, next_session};
 
 const SECRET: &[u8] = b"sixteen or more bytes";
 const MESSAGE: &[u8] = b"same";
-/// The encrypted message and its short tag, which end a datagram.
-const CIPHERTEXT_BYTES: usize = MESSAGE.len() + 8;
+/// The encrypted message and its tag, which end a datagram.
+const CIPHERTEXT_BYTES: usize = MESSAGE.len() + 16;
 
 /// SplitMix64, which makes runs reproducible.
 struct Rng(u64);
@@ -51,10 +51,10 @@ impl Cells for Flash {
 }
 
 #[test]
-fn resets_reuse_no_nonce_and_accept_no_replay() {
+fn resets_reuse_no_session_and_accept_no_replay() {
     let resets = if rumormill_sim::seeds::is_full() { 1_000_000 } else { 4_000 };
     let mut flash = Flash { cells: [[0xff; CELL_BYTES]; 2], rng: Rng(7), has_power: true };
-    let mut receiver = Seal::<ShortTag, 1>::new(SECRET, 2, 1).unwrap();
+    let mut receiver = Seal::<1>::new(SECRET, 2, 1).unwrap();
     let mut ciphertexts = HashSet::new();
     let mut recorded = Vec::new();
     let mut accepted = 0;
@@ -70,14 +70,14 @@ fn resets_reuse_no_nonce_and_accept_no_replay() {
         last_session = session;
         starts += 1;
 
-        let mut sender = Seal::<ShortTag, 1>::new(SECRET, 1, session).unwrap();
+        let mut sender = Seal::<1>::new(SECRET, 1, session).unwrap();
         let messages = flash.rng.next() % 3;
         for _ in 0..messages {
             let mut buffer = [0; 40];
             let len = sender.seal(2, MESSAGE, &mut buffer).unwrap();
             let datagram = &mut buffer[..len];
 
-            // The message is constant, so a reused key and nonce would produce identical bytes.
+            // The message is constant, so a reused session would produce identical bytes.
             let ciphertext = *datagram.last_chunk::<CIPHERTEXT_BYTES>().unwrap();
             let is_new = ciphertexts.insert(ciphertext);
             assert!(is_new, "reset {reset}");

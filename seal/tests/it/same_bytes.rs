@@ -1,6 +1,6 @@
 //! Pins a hash of datagrams, verdicts and flash cells, to show that a refactoring has changed none of them.
 
-use rumormill_seal::{CELL_BYTES, Cells, LongTag, Overheard, Seal, ShortTag, TagLen, next_session};
+use rumormill_seal::{CELL_BYTES, Cells, Overheard, Seal, next_session};
 
 /// FNV-1a.
 fn add(hash: &mut u64, bytes: &[u8]) {
@@ -22,8 +22,8 @@ impl Cells for Flash {
 }
 
 /// Two nodes talk with restarts, an outage, replays and corruption, and a third listens.
-fn converse<M: TagLen>(secret: &[u8], hash: &mut u64) {
-    let start = |me, session| Seal::<M, 2>::new(secret, me, session).unwrap();
+fn converse(secret: &[u8], hash: &mut u64) {
+    let start = |me, session| Seal::<2>::new(secret, me, session).unwrap();
     let mut flash = Flash([[0xff; CELL_BYTES]; 2]);
     let mut nodes = [start(0, next_session(&mut flash).unwrap()), start(1, 1 << 40)];
     let listener = start(2, 1);
@@ -61,7 +61,7 @@ fn converse<M: TagLen>(secret: &[u8], hash: &mut u64) {
 #[test]
 fn a_conversation_with_faults_has_the_same_bytes() {
     let mut hash = 0;
-    converse::<ShortTag>(b"exactly 16 bytes", &mut hash);
-    converse::<LongTag>(b"more than sixteen bytes", &mut hash);
-    assert_eq!(format!("{hash:016x}"), "ee661fbbb4b5553f");
+    converse(b"exactly 16 bytes", &mut hash);
+    converse(b"more than sixteen bytes", &mut hash);
+    assert_eq!(format!("{hash:016x}"), "adad41f8154a8763");
 }

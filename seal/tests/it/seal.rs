@@ -1,12 +1,12 @@
 //! Tests which datagrams a node accepts and which it drops.
 
 use proptest::prelude::*;
-use rumormill_seal::{Address, Dropped, LongTag, Overheard, Seal, SealError, ShortTag};
+use rumormill_seal::{Address, Dropped, Overheard, Seal, SealError};
 
 const SECRET: &[u8] = b"sixteen or more bytes";
-const SHORT_TAG_BYTES: usize = 8;
+const TAG_BYTES: usize = 16;
 
-type Node = Seal<ShortTag, 4>;
+type Node = Seal<4>;
 
 fn node(me: Address, session: u64) -> Node {
     Seal::new(SECRET, me, session).unwrap()
@@ -37,7 +37,7 @@ fn lose(from: &mut Node, to: Address, count: usize) {
 }
 
 #[test]
-fn the_overhead_is_11_bytes_after_an_exchange() {
+fn the_overhead_is_19_bytes_after_an_exchange() {
     const MESSAGE: &[u8] = b"1234567";
     /// The flags and the address, a session of 8 bytes, and the sequence number.
     const FULL_HEADER_BYTES: usize = 2 + 8 + 1;
@@ -45,18 +45,50 @@ fn the_overhead_is_11_bytes_after_an_exchange() {
     let mut two = node(2, 5);
 
     let first = sealed(&mut one, 2, MESSAGE);
-    let full_len = FULL_HEADER_BYTES + MESSAGE.len() + SHORT_TAG_BYTES;
+    let full_len = FULL_HEADER_BYTES + MESSAGE.len() + TAG_BYTES;
     assert_eq!(first.len(), full_len, "the first datagram should have a full header");
     assert_eq!(opened(&mut two, &first), Ok((1, MESSAGE.to_vec())));
     assert_eq!(sealed(&mut one, 2, MESSAGE).len(), full_len, "the header should stay full until a reply");
 
     assert_eq!(deliver(&mut two, 1, &mut one, b"answer"), Ok((2, b"answer".to_vec())));
-    assert_eq!(sealed(&mut one, 2, MESSAGE).len(), MESSAGE.len() + 11);
-    assert_eq!(sealed(&mut one, 2, b"").len(), 11);
+    assert_eq!(sealed(&mut one, 2, MESSAGE).len(), MESSAGE.len() + 19);
+    assert_eq!(sealed(&mut one, 2, b"").len(), 19);
+}
 
-    // With a session of one byte, a full header has 4 bytes. The long tag has 16.
-    let mut long = Seal::<LongTag, 1>::new(SECRET, 1, 1).unwrap();
-    assert_eq!(long.seal(2, b"", &mut [0; 40]), Ok(4 + 16));
+/// OpenSSL's AES-CMAC and AES-SIV have computed these bytes from the format in the crate's documentation.
+#[test]
+fn a_datagram_has_the_documented_format() {
+    let datagram = sealed(&mut node(1, 7), 2, b"hello");
+
+    let digits: String = datagram.iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(digits, "e0010701491c60aedd56c321485f8c388a98a8218ff4007727");
+}
+
+#[test]
+fn a_reused_session_shares_no_key_stream_between_different_messages() {
+    const HEADER_BYTES: usize = 4;
+    // They differ only in their last bit.
+    let messages = [b"the code of the door is 4710", b"the code of the door is 4711"];
+
+    let [first, second] = messages.map(|message| sealed(&mut node(1, 1), 2, message));
+
+    assert_eq!(first[..HEADER_BYTES], second[..HEADER_BYTES], "the nonce should be the same");
+    // A shared key stream would leave all bytes of the message but one equal. Independent ones agree in one of 256.
+    let equal_bytes = first.iter().zip(&second).skip(HEADER_BYTES).filter(|(one, other)| one == other).count();
+    assert!(equal_bytes < 4, "{equal_bytes} equal bytes");
+
+    let mut two = node(2, 1);
+    assert_eq!(opened(&mut two, &first), Ok((1, messages[0].to_vec())));
+    assert_eq!(opened(&mut two, &second), Err(Dropped::Repeated));
+}
+
+#[test]
+fn a_datagram_of_the_previous_format_is_malformed() {
+    let mut datagram = sealed(&mut node(1, 1), 2, b"hello");
+    // The version was `10`.
+    datagram[0] &= 0b1011_1111;
+
+    assert_eq!(opened(&mut node(2, 1), &datagram), Err(Dropped::Malformed));
 }
 
 #[test]
@@ -131,7 +163,7 @@ fn a_peer_that_returns_from_an_absence_opens_the_first_answer_that_arrives() {
         }
     }
 
-    assert_eq!(gateway.overhead(2), 11);
+    assert_eq!(gateway.overhead(2), 19);
 }
 
 #[test]
@@ -139,9 +171,9 @@ fn invalid_input_is_rejected_with_a_reason() {
     assert_eq!(Node::new(b"short", 1, 1).unwrap_err(), SealError::ShortSecret);
     assert_eq!(Node::new(SECRET, 1, 0).unwrap_err(), SealError::NoSession);
 
-    // With a header of 4 bytes and the tag, this message takes 19.
+    // With a header of 4 bytes and the tag, this message takes 27.
     let mut one = node(1, 1);
-    assert_eq!(one.seal(2, b"message", &mut [0; 18]), Err(SealError::NoRoom));
+    assert_eq!(one.seal(2, b"message", &mut [0; 26]), Err(SealError::NoRoom));
 
     // A node has capacity for four peers.
     for peer in 2..6 {
@@ -192,15 +224,15 @@ proptest! {
 
         // With a valid version in the first byte, the parser gets further.
         if let Some(first) = bytes.first_mut() {
-            *first = 0x80 | *first & 0x3f;
+            *first |= 0xc0;
         }
         prop_assert!(one.open(&mut bytes).is_err());
     }
 }
 
 #[test]
-fn a_new_session_uses_a_new_key_and_is_accepted() {
-    const CIPHERTEXT_BYTES: usize = b"same".len() + SHORT_TAG_BYTES;
+fn a_new_session_has_other_ciphertexts_and_is_accepted() {
+    const CIPHERTEXT_BYTES: usize = b"same".len() + TAG_BYTES;
     let mut one = node(1, 5);
     let mut two = node(2, 1);
     let before = sealed(&mut one, 2, b"same");
@@ -217,7 +249,7 @@ fn a_new_session_uses_a_new_key_and_is_accepted() {
     assert_ne!(
         before.last_chunk::<CIPHERTEXT_BYTES>(),
         after.last_chunk::<CIPHERTEXT_BYTES>(),
-        "a new session should use a new key"
+        "a new session should have another ciphertext"
     );
     assert_eq!(opened(&mut two, &after), Ok((1, b"same".to_vec())));
     assert_eq!(two.session_of(1), Some(9));
@@ -269,7 +301,7 @@ fn a_datagram_is_overheard_once_and_only_with_its_receiver() {
     assert_eq!(overhear(&one, &mut Overheard::new(), 2, &to_two), Err(Dropped::Repeated));
 
     // The guide states this size.
-    assert_eq!(size_of::<Overheard<8>>(), 704);
+    assert_eq!(size_of::<Overheard<8>>(), 576);
 }
 
 #[test]

@@ -96,7 +96,7 @@ impl<S: Application + 'static, F: NorFlash, const BUFFER: usize> Machine for Boa
         if frame[0] & FULL_HEADER != 0 {
             let nonce = frame[1..].split_inclusive(|byte| *byte < 0x80).take(3).flatten().copied().collect();
             let is_unused = self.nonces.borrow_mut().insert((to.0, nonce));
-            assert!(is_unused, "a nonce is used twice");
+            assert!(is_unused, "a sequence number is used twice, so the peer would drop the frame as a replay");
         }
 
         self.sent += 1;
