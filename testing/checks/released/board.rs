@@ -14,7 +14,6 @@ use embedded_storage::nor_flash::{ErrorType, NorFlash, NorFlashErrorKind, ReadNo
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Change, Config, Instant, Member, Now, UpdateError, Value, fixed_storage};
 use rumormill_device::{Device, buffer_bytes};
-use rumormill_seal::{Seal, ShortTag};
 use serde_json::{Map, Value as Json, json};
 
 const IDS: [&str; 4] = ["b1", "b2", "b3", GATEWAY];
@@ -36,6 +35,10 @@ fixed_storage! {
 }
 
 type Board = Device<'static, Sensor, Flash, 3, { buffer_bytes(&Sensor::LIMITS) }>;
+#[cfg(released)]
+type Seal = rumormill_seal::Seal<rumormill_seal::ShortTag, 3>;
+#[cfg(not(released))]
+type Seal = rumormill_seal::Seal<3>;
 type Outcome = Result<(), Box<dyn Error>>;
 
 struct Flash(File);
@@ -125,7 +128,7 @@ impl Radio for Board {
 
 struct Gateway {
     member: Member<Heap>,
-    seal: Seal<ShortTag, 3>,
+    seal: Seal,
 }
 
 impl Gateway {

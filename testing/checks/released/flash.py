@@ -70,7 +70,7 @@ def check(folder: Path, programs: Path) -> None:
             with started(programs, copy, [board]) as [node]:
                 contents.wait_for([node], "without its peers")
                 if node.ask({"type": "show"})["incarnation"] <= recorded["incarnation"]:
-                    raise node.failed("repeats an incarnation, and therefore the nonces of its datagrams")
+                    raise node.failed("repeats an incarnation, so its peers would drop its datagrams")
 
         with started(programs, copy, [*BOARDS, GATEWAY]) as fleet:
             contents.wait_for(fleet, "after the fleet has started")
