@@ -36,7 +36,6 @@ fn serve(id: &str, socket: &UdpSocket, addresses: &[SocketAddr]) -> Result<(), B
     let config =
         Config { incarnation: start_us, seed, max_message_bytes: MESSAGE_BYTES, events: true, ..Config::default() };
     let mut node = Member::<Tiny>::join(config, id, IDS, now())?;
-    node.report_all_deletions();
 
     node.update(now(), Change::Broadcast(Value::Text(id)))?;
     node.update(now(), Change::Add(1))?;

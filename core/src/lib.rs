@@ -70,8 +70,8 @@
 //!    that it names. On a slow link, poll one message whenever the radio is free, and keep no queue: the node merges
 //!    pending messages, and builds each from its latest state.
 //! 3. Call [`Member::poll_timeout`] to get the next deadline.
-//! 4. If [`Config::events`] is set, [`Member::poll_event`] reports what changed and who changed it. Call
-//!    [`Member::report_all_deletions`] once after joining, or deletions can pass unreported.
+//! 4. If [`Config::events`] is set, [`Member::poll_event`] reports what changed and who changed it. Poll until
+//!    `None` after each input.
 //! 5. With a disk ([`Config::durable`]), store each batch from [`Member::poll_persist`] with a checksum, sync it, and
 //!    call [`Member::handle_persisted`]. [`Member::is_durable`] reports whether a change is on disk. On startup, pass
 //!    all complete batches to [`Node::recover`]. Each batch names the oldest one still needed; reserve enough space for

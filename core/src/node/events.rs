@@ -11,20 +11,18 @@ use crate::time::Now;
 impl<S: Application> Member<S> {
     /// The next event, if [`Config::events`](crate::Config::events) is on. To keep it, call `Event::to_owned`.
     ///
-    /// A deletion can pass without any event, unless you have called [`Member::report_all_deletions`].
+    /// An event finds a deleted key through its tombstone. From the first call on, the node therefore purges nothing
+    /// while events are queued, unless the queue has overflowed. **Poll until `None` after each input,** or deleted
+    /// keys keep their slots. A deletion whose tombstone was purged before the first call is reported as
+    /// [`Event::Lagged`].
     pub fn poll_event(&mut self) -> Option<Event<'_>> {
+        // Not at the start, because a program that never polls its events must still free the slots of deleted keys.
+        self.engine.report_all_deletions();
         self.engine.poll_event()
     }
 
-    /// Makes [`Member::poll_event`] report every deletion, as [`Applied::Deleted`](crate::Applied::Deleted) or as
-    /// [`Event::Lagged`]. Call it once, directly after joining or recovering.
-    ///
-    /// An event finds a deleted key through its tombstone. By default, the node purges the tombstone as soon as all
-    /// members have the deletion, which can be within the input that delivers it. No event is reported then.
-    ///
-    /// After this call, the node purges nothing while events are queued, unless the queue has overflowed. **Poll until
-    /// `None` after each input,** or deleted keys keep their slots and the store fills up. A queued deletion whose
-    /// tombstone was purged before this call is reported as [`Event::Lagged`].
+    /// Keeps tombstones for their events from now on, instead of from the first call of [`Member::poll_event`]. A
+    /// deletion before that call is then reported with its key, and not as [`Event::Lagged`].
     pub fn report_all_deletions(&mut self) {
         self.engine.report_all_deletions();
     }

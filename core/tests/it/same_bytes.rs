@@ -27,18 +27,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0x0b0736216c370646,
-    0x0149862a812ddf12,
-    0x0af8c13db24dd2b7,
-    0xc482fbc6440dc98c,
-    0x744ed77db055a48e,
-    0xb2fa830035fb421c,
-    0x7f7f52b7856cf5e1,
-    0x7e90eef019b87c43,
-    0x24185446e53c9a74,
-    0x0f55d4123426e457,
-    0xa98e975624a63cbf,
-    0xae3410bf3d90bfb3,
+    0x258b717e21d2e65f,
+    0x9e633445fa9b17ae,
+    0x38a080ad39899410,
+    0x93feae42685a6c58,
+    0x96710be2a75230ce,
+    0xf09c14413bc63906,
+    0xf33b5de92b16193a,
+    0x1aa3aa969a235da2,
+    0x47387b530ecb99d4,
+    0x1d2e065fe27d4c6f,
+    0x982f7e7f3453da07,
+    0x3e1ff58025f704e5,
 ];
 
 /// FNV-1a.

@@ -45,11 +45,7 @@ struct Listeners {
 impl Listeners {
     fn start(nodes: usize, loss: f64, seed: u64) -> Self {
         let config = Config { events: true, max_message_bytes: 1_024, ..Config::default() };
-        let cluster = Cluster::new(nodes, Links { loss, ..Links::default() }, reseed(seed), |seat| {
-            let mut member = seat.member(config);
-            member.report_all_deletions();
-            member
-        });
+        let cluster = Cluster::new(nodes, Links { loss, ..Links::default() }, reseed(seed), |seat| seat.member(config));
         Self { cluster, deletions: vec![0; nodes] }
     }
 
@@ -76,7 +72,20 @@ impl Listeners {
 }
 
 #[test]
-fn a_node_that_reports_all_deletions_misses_none_and_still_purges() {
+fn a_node_that_never_polls_its_events_still_purges() {
+    let mut cluster = Listeners::start(2, 0.0, 0).cluster;
+
+    cluster.with(0, |member, now| member.update(now, Change::Delete { key: KEY })).unwrap();
+    cluster.fall_silent(MINUTE_MS);
+
+    assert!(cluster.nodes().all(|member| member.store().map.tombstones() == 0));
+    assert!(cluster.with(1, |member, _| {
+        std::iter::from_fn(|| Some(matches!(member.poll_event()?, Event::Lagged { .. }))).any(|is_lagged| is_lagged)
+    }));
+}
+
+#[test]
+fn a_node_that_polls_its_events_misses_no_deletion_and_still_purges() {
     const DELETIONS: usize = 20;
     for_seeds(sample(5), |seed| {
         for (nodes, loss) in [(2, 0.0), (3, 0.0), (3, 0.2)] {
