@@ -71,6 +71,8 @@ fn shown(cluster: &Cluster<Node<Heap>>) -> (State, Option<i128>) {
 
 fn options(level: u8) -> Options {
     let mut options = Options::new(Config { durable: true, ..Config::default() });
+    // As in the node and the service, whose logs these are.
+    options.saves_before_sending = false;
     options.limits = Some(LIMITS);
     options.feature_level = level;
     options

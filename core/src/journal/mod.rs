@@ -127,7 +127,7 @@ pub struct Journal<S: Storage> {
     wants_checkpoint: bool,
     /// Like `wants_checkpoint`, but also restarts a checkpoint that is in progress.
     wants_restart: bool,
-    /// See [`Member::save_before_sending`](crate::Member::save_before_sending).
+    /// See [`Options::saves_before_sending`](crate::Options::saves_before_sending).
     saves_before_sending: bool,
     /// Packed tombstones that were purged from memory but are still in the log. The first `purged_in_flight` bytes are
     /// part of the batch in flight.
@@ -142,7 +142,7 @@ opaque_debug!(impl[S: Storage] Journal<S>, "Journal");
 impl<S: Storage> Journal<S> {
     /// Creates the journal of an empty log.
     #[must_use]
-    pub fn new(limits: &Limits) -> Self {
+    pub fn new(limits: &Limits, saves_before_sending: bool) -> Self {
         Self {
             next: 1,
             nodes: 0,
@@ -169,7 +169,7 @@ impl<S: Storage> Journal<S> {
             purged_in_flight: 0,
             wants_checkpoint: false,
             wants_restart: false,
-            saves_before_sending: false,
+            saves_before_sending,
             demand: None,
         }
     }

@@ -55,13 +55,8 @@ impl<S: Application> Member<S> {
         }
     }
 
-    /// Makes this node confirm only what its disk has, whoever made the change. Call it after each recovery on a node
-    /// that sleeps, and on a gateway that others name in [`Member::may_power_down`]. Does nothing without a disk.
-    ///
-    /// By default, a node confirms a peer's change immediately and saves it within 250 ms. After this call, the batch
-    /// is due immediately, and no gossip is sent until it is durable. Write all due batches and poll the messages before
-    /// the next input, or a steady stream of changes can keep the node silent. So does a full disk. The purge of a
-    /// tombstone is saved in the same way, so that the slot of a deleted key is still free after a restart.
+    /// Turns on [`Options::saves_before_sending`](crate::Options::saves_before_sending) in a running node that was
+    /// created without it. Does nothing without a disk.
     pub fn save_before_sending(&mut self, now: Now) {
         if let Some(journal) = self.engine.journal.as_deref_mut() {
             journal.save_before_sending(now.at);

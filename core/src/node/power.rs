@@ -38,7 +38,8 @@ impl<S: Application> Member<S> {
     /// Whether this node can lose power without losing a change: the members in `stay_on` have all changes that it has
     /// made since it started, and its disk, if there is one, has its whole state. O(members).
     ///
-    /// The changes survive a power cut of those members only if they use [`Member::save_before_sending`].
+    /// The changes survive a power cut of those members if they have a disk, unless they have turned off
+    /// [`Options::saves_before_sending`](crate::Options::saves_before_sending).
     ///
     /// A node with a disk may pass an empty list, and sends the rest after its next start. A node without a disk may
     /// withhold its changes until it has caught up with `stay_on`. If you give up waiting, call [`Member::finish`] and

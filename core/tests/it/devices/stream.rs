@@ -95,7 +95,6 @@ impl Fleet {
         let config = Config { durable: self.memory[at] == Memory::Disk, max_message_bytes: 1_024, ..Config::default() };
         self.cluster.crash(at);
         self.cluster.start(at, |seat| seat.node(config, Durable::LIMITS));
-        self.with_member(at, Member::save_before_sending);
 
         let receiver = &mut self.inboxes[at].receiver;
         *receiver = Receiver::from_bytes(receiver.as_bytes()).unwrap();

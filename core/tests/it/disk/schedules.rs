@@ -1,7 +1,7 @@
 //! Orders of events that are hard for a node with a disk.
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Applied, Change, Config, Event, JoinError, Node, Options, RecoveryError, Value};
+use rumormill_core::{Applied, Change, Config, Event, JoinError, Node, RecoveryError, Value};
 
 use crate::support::Start;
 use crate::support::disk::{
@@ -9,6 +9,7 @@ use crate::support::disk::{
     shows, sync, talk_once, talk_with_loss, write,
 };
 use crate::support::node_with_limits;
+use crate::support::server_options;
 
 /// Counts the lines that contain `what`.
 fn count(lines: &[String], what: &str) -> usize {
@@ -439,7 +440,7 @@ fn a_value_deleted_on_a_peer_is_also_deleted_on_disk() {
         talk_once(&mut first, &mut peer, ms);
     }
 
-    let mut options = Options::new(Config { incarnation: 900, events: true, ..DURABLE });
+    let mut options = server_options(Config { incarnation: 900, events: true, ..DURABLE });
     options.limits = Some(limits());
     let mut node = recovered(Node::with_options(options).unwrap(), &disk, ids, at(4_000));
     node.member_mut().unwrap().report_all_deletions();

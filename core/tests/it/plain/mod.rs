@@ -13,7 +13,7 @@ use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Config, Member, Node, Operation, OperationError, Options, Receipt, Strategy, Value};
 use rumormill_sim::{Cluster, Disk, Links};
 
-use crate::support::{CALM, limits, reseed};
+use crate::support::{CALM, limits, reseed, server_options};
 
 const KEYS: usize = 256;
 
@@ -49,7 +49,7 @@ impl Nodes {
 
     fn with_links(count: usize, storage: Storage, strategy: Strategy, links: Links, seed: u64) -> Self {
         let durable = storage == Storage::Disk;
-        let mut options = Options::new(Config { strategy, durable, ..Config::default() });
+        let mut options = server_options(Config { strategy, durable, ..Config::default() });
         options.limits = Some(Limits {
             keys: KEYS,
             rows: 512,

@@ -3,12 +3,13 @@
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
-use rumormill_core::{Config, Node, Options};
+use rumormill_core::{Config, Node};
 use rumormill_sim::{Cluster, Delay, Disk, Links};
 use serde_json::{Value as Json, json};
 
 use crate::support::for_seeds;
 use crate::support::one::One;
+use crate::support::server_options;
 
 type Sim = Cluster<Node<Heap>>;
 
@@ -58,7 +59,7 @@ fn start_all(cluster: &mut Sim) {
     let ids = cluster.ids().to_vec();
     for at in 0..NODES {
         cluster.start(at, |seat| {
-            let mut options = Options::new(seat.config(Config { durable: true, ..Config::default() }));
+            let mut options = server_options(seat.config(Config { durable: true, ..Config::default() }));
             options.limits = Some(Limits { nodes: NODES, values: 1_024, keys: 64, ..Heap::LIMITS });
             let mut node = Node::with_options(options).unwrap();
 

@@ -19,7 +19,7 @@ use rumormill_sim::{Cluster, Condition, Delay, Disk, Links};
 use super::commands::{self, Command};
 use super::{Hash, Recorded};
 use crate::support::wrapped::Wrapped;
-use crate::support::{self, CALM, Rng};
+use crate::support::{self, CALM, Rng, server_options};
 
 const SEEDS: u64 = 8;
 const NODES: usize = 3;
@@ -51,7 +51,7 @@ struct Sample {
 impl Sample {
     fn options(self, strategy: Strategy) -> Options {
         let mut options =
-            Options::new(Config { strategy, durable: self.is_durable, events: true, ..Config::default() });
+            server_options(Config { strategy, durable: self.is_durable, events: true, ..Config::default() });
         options.limits = Some(Limits {
             keys: if self.is_service { 2_000 } else { 400 },
             text_bytes: 96,

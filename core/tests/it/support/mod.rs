@@ -55,16 +55,23 @@ impl Protocol {
     }
 }
 
-/// A node with these capacities, and otherwise the default options.
-pub(crate) fn node_with_limits<S: Application>(config: Config, limits: Limits) -> Result<Node<S>, ConfigError> {
+/// The default options, except that a peer's change is confirmed before it is saved, as in the node and the service.
+pub(crate) fn server_options(config: Config) -> Options {
     let mut options = Options::new(config);
+    options.saves_before_sending = false;
+    options
+}
+
+/// A node with these capacities, and otherwise [`server_options`].
+pub(crate) fn node_with_limits<S: Application>(config: Config, limits: Limits) -> Result<Node<S>, ConfigError> {
+    let mut options = server_options(config);
     options.limits = Some(limits);
     Node::with_options(options)
 }
 
 /// The options of a node that purges every confirmed tombstone, as other nodes do beyond the newest ones.
 pub(crate) fn purging(config: Config, limits: Limits) -> Options {
-    let mut options = Options::new(config);
+    let mut options = server_options(config);
     options.limits = Some(limits);
     options.keeps_tombstones = false;
     options
@@ -180,7 +187,7 @@ impl Sim {
     }
 
     pub(crate) fn with_limits(nodes: usize, seed: u64, links: Links, config: Config, limits: Limits) -> Self {
-        let mut options = Options::new(config);
+        let mut options = server_options(config);
         options.limits = Some(limits);
         Self::with_options(nodes, seed, links, options)
     }

@@ -8,7 +8,7 @@ use rumormill_core::{Change, Config, FEATURE_LEVEL_MAX, Member, Node, Options, S
 use rumormill_sim::{Cluster, Disk, Joined as _};
 use serde_json::{Value as Json, json};
 
-use crate::support::{CALM, limits, reseed};
+use crate::support::{CALM, limits, reseed, server_options};
 
 const KEYS: usize = 64;
 /// A quarter of [`KEYS`].
@@ -18,7 +18,7 @@ const RECOVERY_MS: u64 = 60_000;
 
 /// The options of the program `rumormill`, with a small store.
 fn options(strategy: Strategy) -> Options {
-    let mut options = Options::new(Config { strategy, gossip_interval_ms: Some(20), ..Config::default() });
+    let mut options = server_options(Config { strategy, gossip_interval_ms: Some(20), ..Config::default() });
     options.limits = Some(Limits { keys: KEYS, rows: 64, staged_bytes: 4_096, held_replies: 64, ..limits(3) });
     options
 }

@@ -551,6 +551,8 @@ pub fn check(script: &[u8]) -> u64 {
     let Some((&setup, steps)) = script.split_first() else { return 0 };
     let (nodes, running) = pick(&[(1, 1), (2, 2), (2, 1)], setup / 2);
     let mut options = Options::new(Config { durable: true, ..Config::default() });
+    // As in the service.
+    options.saves_before_sending = false;
     options.limits = Some(LIMITS);
     options.feature_level = rumormill_core::FEATURE_LEVEL_MAX;
     options.keeps_tombstones = setup % 2 == 0;
