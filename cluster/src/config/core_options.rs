@@ -40,6 +40,8 @@ impl Config {
         options.config.durable = self.disk.is_on();
         options.raw_events = true;
         options.fast_transfers = true;
+        // The disk is written on another thread, so a steady stream of changes would keep the node silent.
+        options.saves_before_sending = false;
 
         options.feature_level = KEYSPACE_LEVEL;
         options.keeps_tombstones = true;

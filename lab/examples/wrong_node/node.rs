@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use clap::ValueEnum as _;
 use rumormill_core::storage::Heap;
-use rumormill_core::{Config, Instant, Node, Now};
+use rumormill_core::{Config, Instant, Node, Now, Options};
 use rumormill_lab::settings::Workload;
 use serde_json::{Value, json};
 
@@ -90,7 +90,10 @@ impl WrongNode {
                     durable: disk::is_used(defect),
                     ..Config::default()
                 };
-                Base::Real(Box::new(Node::new(config).ok()?))
+                let mut options = Options::new(config);
+                // As in the program `rumormill`.
+                options.saves_before_sending = false;
+                Base::Real(Box::new(Node::with_options(options).ok()?))
             }
         };
 

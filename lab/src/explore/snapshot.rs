@@ -256,6 +256,8 @@ impl<S: Application> AnyNode<S> {
         // With its one key, the search would never reach a purge or a full store.
         options.keeps_tombstones = false;
         options.store_headroom = false;
+        // As in the program `rumormill`.
+        options.saves_before_sending = false;
         let made = if recipe.is_small(at) {
             options.limits = Some(Fewer::LIMITS);
             Node::with_options(options).map(|node| Self::Small(Box::new(node)))
