@@ -154,6 +154,18 @@ pub enum UpdateError {
     },
     /// A table is full. This can happen in normal operation.
     Full(Bound),
+    /// The node has just started, and the change could be lost. Run the event loop until
+    /// [`Member::may_overwrite`](crate::Member::may_overwrite) is true, and retry. A node without peers refuses nothing.
+    ///
+    /// | a node that has | refuses | or until |
+    /// |---|---|---|
+    /// | no disk, and [`Config::incarnation`](crate::Config::incarnation) 0 | every change, because an earlier start may have used its number | all members have its state |
+    /// | restarted without a wall clock | writes and deletions of keys, because an older value could win | it has had the state of a peer |
+    ///
+    /// In the second case, a diskless node with fixed storage accepts a write, withholds it until it has heard its
+    /// peers, and orders it after their values. Such a node, and one with a disk, refuse nothing once a wait has had no
+    /// answer for about 3 s. A change is then concurrent with those that it has not received, as in any partition.
+    NotCaughtUp,
     /// The counter or one of its cells would overflow.
     Overflow,
     /// Caller bug: no data type accepts the entry of [`Change::Entry`](crate::Change::Entry), or the entry is too long
@@ -210,6 +222,10 @@ impl core::fmt::Display for UpdateError {
         match self {
             Self::TooLong { max_bytes } => write!(f, "a string is longer than {max_bytes} bytes"),
             Self::Full(bound) => bound.fmt(f),
+            Self::NotCaughtUp => f.write_str(
+                "this node has not caught up since its start, so the change could be lost; run the event loop until \
+                 may_overwrite is true, and retry",
+            ),
             Self::Overflow => f.write_str("the result would overflow its integer type"),
             Self::Unreadable => f.write_str("no data type takes this entry, or it is too long"),
             Self::EndOfTime => f.write_str("the clock is exhausted"),

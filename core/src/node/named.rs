@@ -3,7 +3,7 @@
 use super::{Member, UpdateError};
 use crate::causality::Dot;
 use crate::client::Application;
-use crate::engine::Expiry;
+use crate::engine::{Effect, Expiry};
 use crate::id::Value;
 use crate::replicated::{Accepted, NAMES_BYTES_MAX, Named, WriteError};
 use crate::storage::Scratch as _;
@@ -89,7 +89,7 @@ impl<S: Application> Member<S> {
         ttl_s: u32,
     ) -> Result<Option<Dot>, UpdateError> {
         let ttl_ms = u64::from(ttl_s) * 1_000;
-        self.apply_change(now, |member, now| {
+        self.apply_change(now, Effect::Write, |member, now| {
             let mut borrowed = member.engine.scratch.lend();
             let [buffer, ..] = borrowed.as_mut();
             let written = member.engine.write_with_ttl(key, value, ttl_ms, buffer, now);
@@ -117,16 +117,18 @@ impl<S: Application> Member<S> {
         if !named.is_allowed() {
             return Err(UpdateError::BadName { max_bytes: NAMES_BYTES_MAX });
         }
-        self.apply_change(now, change)
+        // The keys of a counter or set have one writer each, and a removal cancels only what it has seen.
+        self.apply_change(now, Effect::Merge, change)
     }
 
     /// Runs `change` as one input of the node, and returns the dot that it made.
     fn apply_change(
         &mut self,
         now: Now,
+        effect: Effect,
         change: impl FnOnce(&mut Self, Instant) -> Result<Option<Accepted>, WriteError>,
     ) -> Result<Option<Dot>, UpdateError> {
-        self.engine.begin_input(now);
+        self.begin_change(now, effect)?;
         let accepted = change(self, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))?;
         self.run_due_timers(now);
         Ok(accepted.map(|accepted| accepted.dot))

@@ -2,7 +2,7 @@
 
 use super::Member;
 use crate::client::Application;
-use crate::engine::Engine;
+use crate::engine::{Engine, StartRisk};
 use crate::id::NodeIndex;
 use crate::time::{Instant, Now};
 
@@ -28,11 +28,16 @@ impl<S: Application> Member<S> {
     /// the members first, so leave a round trip between them.
     ///
     /// Wait for this before any change. A node that is behind may otherwise take a slot that its peers have already
-    /// filled, after which their states can never become equal.
+    /// filled, after which their states can never become equal. Once this has returned true, no change gets
+    /// [`UpdateError::NotCaughtUp`](crate::UpdateError::NotCaughtUp). A node that relies on no other passes an empty list.
     #[must_use]
     pub fn may_overwrite(&mut self, now: Now, stay_on: &[&str]) -> bool {
         let has_matched_all = self.wait_for(now, stay_on, Self::has_matched);
-        has_matched_all && !self.engine.gossip.is_restarting()
+        let is_over = has_matched_all && !self.engine.gossip.is_restarting();
+        if is_over {
+            self.engine.start_risk = StartRisk::None;
+        }
+        is_over
     }
 
     /// Whether this node can lose power without losing a change: the members in `stay_on` have all changes that it has

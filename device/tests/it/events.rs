@@ -76,7 +76,7 @@ fn a_copy_that_is_kept_from_events_equals_the_store_despite_outages() {
                 0 => fleet.radio.partition(&[at]),
                 1 | 2 => fleet.radio.heal(),
                 3 => {
-                    fleet.start(at);
+                    fleet.start_independent(at);
                     copies[at] = stored(&fleet, at);
                 }
                 _ if fleet.device(at).is_waiting() => {}

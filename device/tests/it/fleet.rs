@@ -167,7 +167,7 @@ fn a_board_that_has_lost_its_last_batch_and_writes_out_of_range_converges_later(
     // No peer can report the loss, so the second write reuses the dot of the first.
     fleet.flash[1].damage_last_write();
     fleet.radio.partition(&[1]);
-    fleet.start(1);
+    fleet.start_independent(1);
     fleet.update(1, write(1, 8));
     fleet.radio.run_for_ms(MINUTE_MS);
 
@@ -249,7 +249,7 @@ fn a_board_overwrites_what_it_has_slept_through_and_powers_down() {
 fn with_an_empty_list_a_board_waits_only_for_its_flash() {
     let mut fleet = fleet(2, 2);
     fleet.radio.crash(1);
-    fleet.start(0);
+    fleet.start_independent(0);
     fleet.update(0, write(0, 7));
 
     fleet.radio.with(0, |board, _| board.wait = Some(|device, now, _| device.may_power_down(now, &[])));

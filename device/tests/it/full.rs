@@ -374,7 +374,7 @@ fn a_full_flash_loses_no_write_to_a_power_cut_and_repeats_no_incarnation_after_l
         let _ = fleet.wake(0);
 
         flash.cut_after(None);
-        fleet.start(0);
+        fleet.start_independent(0);
         fleet.radio.run_for_ms(2_000);
         let map = &fleet.device(0).member().store().map;
         let (value, _) = map.get(text(0)).unwrap();

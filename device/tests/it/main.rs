@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod area;
+mod defaults;
 mod events;
 mod faults;
 mod flash;

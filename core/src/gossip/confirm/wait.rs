@@ -78,6 +78,11 @@ impl<S: Storage> Gossip<S> {
         Turn { asks, is_direct }
     }
 
+    /// Whether the members that the program is waiting for count as out of range, even if they were heard before.
+    pub(crate) fn is_wait_unanswered(&self) -> bool {
+        self.wait.requests > 2 * DIRECT_REQUESTS
+    }
+
     /// Asks the neighbour that has waited longest. The confirmation of a member out of range arrives through one of them,
     /// and the strategy polls them only rarely if that member has been missing for long. O(peers).
     fn ask_neighbour(&mut self) {

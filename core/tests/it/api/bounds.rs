@@ -515,7 +515,10 @@ impl Net {
         let at = self.at(id);
         self.0.start(at, |seat| {
             let joined = Member::<S>::join(reseeded(config), id, seat.ids(), seat.now);
-            Box::new(joined.expect("the configuration and member list are valid"))
+            let mut member = joined.expect("the configuration and member list are valid");
+            // The node relies on no other, so it accepts changes even in incarnation 0.
+            let _ = member.may_overwrite(seat.now, &[]);
+            Box::new(member)
         });
     }
 

@@ -20,7 +20,7 @@ fn lines<S: Application>(node: &mut Node<S>, from_ms: u64, rounds: u64) -> Vec<u
 }
 
 fn assert_same_output<S: Application>(strategy: Strategy) {
-    let mut node = Node::<S>::new(Config { strategy, seed: reseed(7), ..Config::default() }).unwrap();
+    let mut node = Node::<S>::new(Config { strategy, incarnation: 1, seed: reseed(7), ..Config::default() }).unwrap();
     node.join("n0", ["n0", "n1", "n2"], Now::monotonic_ms(0)).unwrap();
     node.update(Now::monotonic_ms(1), Change::Broadcast(Value::Int(5))).unwrap();
     node.update(Now::monotonic_ms(1), Change::Broadcast(Value::Text("five"))).unwrap();

@@ -75,7 +75,7 @@ fn events_report_every_change_despite_a_lost_message() {
 #[test]
 fn skipping_data_events_stops_at_a_membership_change() {
     let now = Now { at: Instant::ZERO, wall_us: Some(1) };
-    let options = Options::new(Config { events: true, ..Config::default() });
+    let options = Options::new(Config { incarnation: 1, events: true, ..Config::default() });
     let mut member = Member::<Heap>::join_with_options(options, "n0", ["n0", "n1"], now).unwrap();
     let write = |member: &mut Member<Heap>, key| {
         member.update(now, Change::Write { key: Value::Int(key), value: Value::Int(0) }).unwrap();

@@ -26,6 +26,8 @@ impl Bench {
         let mut bench = Self::new(config);
         let reply = bench.ask(&json!({"type": "init", "node_id": ids[0], "node_ids": ids}));
         assert_eq!(reply["type"], "init_ok");
+        // No peer runs, so the node relies on none.
+        assert!(bench.node.member_mut().unwrap().may_overwrite(bench.now, &[]));
         bench
     }
 
@@ -544,7 +546,8 @@ fn errors_have_readable_messages() {
 
 #[test]
 fn a_member_reports_its_identity_and_status() {
-    let mut member = Member::<Heap>::join(Config::default(), "n2", ["n1", "n2"], Now::monotonic_ms(0)).unwrap();
+    let config = Config { incarnation: 1, ..Config::default() };
+    let mut member = Member::<Heap>::join(config, "n2", ["n1", "n2"], Now::monotonic_ms(0)).unwrap();
     let shown = format!("{member:?}");
     assert!(shown.contains(r#"id: "n2""#) && shown.contains("settled: false"), "{shown}");
     assert_eq!([member.id(NodeIndex(0)), member.id(member.me())], ["n1", "n2"]);

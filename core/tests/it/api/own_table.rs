@@ -348,6 +348,7 @@ fn an_entry_too_large_for_any_message_is_rejected_locally() {
     let mut alone = Alone::new();
     let now = alone.now;
     let member = alone.node.member_mut().expect("the node is initialized");
+    assert!(member.may_overwrite(now, &[]));
 
     let long = "x".repeat(25);
     let three = Entry::three(SCORE, [Arg::Text(&long[1..]); 3]);

@@ -1,5 +1,6 @@
 //! Nodes with fixed storage, on a radio.
 
+mod defaults;
 mod deletions;
 pub(crate) mod layouts;
 mod parts;

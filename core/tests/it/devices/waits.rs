@@ -328,6 +328,7 @@ fn a_message_size_that_fits_only_compact_frames_is_accepted() {
     assert!(join(149).unwrap_err().to_string().starts_with("max_message_bytes must be from 150 to "));
 
     let mut node = join(222).unwrap();
+    assert!(node.may_overwrite(now, GATEWAY));
     node.update(now, Change::Write { key: KEY, value: KEY }).unwrap();
     assert_eq!(node.poll_transmit(now, &mut Vec::new()), Err(SinkFull));
     assert!(node.poll_compact(now, 51, &mut Vec::new()).unwrap_err().to_string().contains("min_compact_bytes"));
@@ -402,12 +403,12 @@ fn a_wait_backs_off_while_its_member_is_silent() {
 }
 
 #[test]
-fn a_gateway_with_a_disk_confirms_only_what_it_has_saved() {
+fn a_gateway_that_starts_to_save_before_sending_confirms_only_what_it_has_saved() {
     let config = reseeded(Config { durable: true, ..Config::default() });
     let mut node = node_with_limits::<Heap>(config, crate::support::disk::limits()).unwrap();
     node.recover("s0", ["s0", "s1", "s2"]).unwrap().finish(NOW).unwrap();
     let gateway = node.member_mut().unwrap();
-    let mut sensor = join("s2", Config::default());
+    let mut sensor = join("s2", Config { incarnation: 1, ..Config::default() });
     gateway.save_before_sending(NOW);
     let start = gateway.poll_persist(NOW, &mut Vec::new()).unwrap().unwrap();
     gateway.handle_persisted(NOW, start.number);

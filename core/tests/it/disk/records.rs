@@ -30,6 +30,7 @@ fn written() -> Vec<(&'static str, Vec<u8>)> {
     let now = Now::monotonic_ms(0);
     let mut n1 = Member::<Heap>::join(CONFIG, "n1", ["n1", "n2", "n3"], now).unwrap();
     let begin = batch(&mut n1);
+    assert!(n1.may_overwrite(now, &[]));
 
     n1.update(now, Change::Broadcast(Value::Int(42))).unwrap();
     n1.update(now, Change::Add(-2)).unwrap();

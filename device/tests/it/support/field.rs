@@ -180,6 +180,11 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
         self.boot(at, None).unwrap();
     }
 
+    /// Starts a board that relies on no other, and so accepts writes immediately.
+    pub(crate) fn start_independent(&mut self, at: usize) {
+        self.boot(at, Some(|device, now, _| device.may_overwrite(now, &[]))).unwrap();
+    }
+
     /// Starts a board, which then waits until it may overwrite.
     pub(crate) fn wake(&mut self, at: usize) -> Result<(), StartError> {
         self.boot(at, Some(Device::may_overwrite))
