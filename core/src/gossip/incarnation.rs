@@ -42,7 +42,7 @@ pub(super) struct OwnIncarnation {
     /// No bump happens before this time. Set by [`OwnIncarnation::postpone`].
     held_until: Instant,
     exhausted: bool,
-    /// The polls that were answered from an unknown view since this node last learned a peer's incarnation.
+    /// The polls whose answers have omitted something, since this node last learned an incarnation or an entry.
     stalled_polls: u8,
     /// Whether this process has converged with other members, which shows that they know it.
     pub(super) is_known: bool,
@@ -99,15 +99,15 @@ impl OwnIncarnation {
         self.pending = Some(Bump { above: highest_seen.max(self.incarnation), at });
     }
 
-    /// Counts a poll that was answered from an unknown view. Returns true if the node should bump, which happens only
+    /// Counts a poll whose answer has omitted something. Returns true if the node should bump, which happens only
     /// once. That suffices for a reused number, and on a slow channel each bump could stall enough polls for the next.
     pub(super) const fn count_stalled_poll(&mut self) -> bool {
         self.stalled_polls = self.stalled_polls.saturating_add(1);
         self.stalled_polls == STALLED_POLLS_MAX
     }
 
-    /// Records that this node has learned a peer's incarnation, which may be what its view was missing.
-    pub(super) const fn note_view_progress(&mut self) {
+    /// Records that this node has learned a peer's incarnation or an entry, which may be what it was missing.
+    pub(super) const fn note_progress(&mut self) {
         if self.stalled_polls < STALLED_POLLS_MAX {
             self.stalled_polls = 0;
         }

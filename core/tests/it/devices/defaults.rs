@@ -138,6 +138,23 @@ fn a_write_or_deletion_after_a_restart_replaces_every_older_value() {
     });
 }
 
+/// The sensor learns the gateway's whole view from the first answer, and the gateway keeps the frontiers that the
+/// previous start has reported. Short messages have only a part of the digest.
+#[test]
+fn a_sensor_that_repeats_the_number_of_a_start_without_a_row_catches_up_with_its_only_peer() {
+    let mut fleet = Fleet::<Tiny> { is_compact: false, ..Fleet::new(2, 0.0, 0) };
+    fleet.start(GATEWAY, 1);
+    for start in 1..=WAKINGS {
+        fleet.wake_for(start, Change::Add(1));
+    }
+
+    fleet.start(SENSOR, WAKINGS);
+    fleet.until(|sensor, now| sensor.may_overwrite(now, STAY_ON));
+
+    assert_eq!(fleet.radio.node(SENSOR).store().counter.value(), WAKINGS.into());
+    assert_eq!(fleet.radio.node(SENSOR).incarnation(), WAKINGS as u64 + 1);
+}
+
 #[test]
 fn incarnation_0_refuses_every_kind_of_change_and_names_the_wait() {
     let mut sensor = Member::<Tiny>::join(Config::default(), "sensor", IDS, START).unwrap();
