@@ -160,6 +160,8 @@ mod counts;
 
 mod task;
 
+mod text;
+
 mod memory;
 
 mod transport;
