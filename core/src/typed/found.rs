@@ -93,6 +93,13 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         self.resolved.merged().last().unwrap_or(&self.resolved.newest).id.stamp_us
     }
 
+    #[doc(hidden)]
+    /// The timestamp and the writer of each generation that is part of the value. While they stay the same, a field or
+    /// member changes only with an event of its own.
+    pub fn generations(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.resolved.merged().map(|generation| (generation.id.stamp_us, generation.id.writer))
+    }
+
     /// When the key expires, in milliseconds since 1970. It is never in the past. With the plain map, which has no
     /// deadlines, the whole TTL is assumed to remain.
     #[must_use]
