@@ -34,6 +34,7 @@
 //! | [`judgement`] | the result |
 //! | [`report`] | terminal, file and HTML output |
 //! | `samples` | the sample conversations of an exercise page |
+//! | `saved` | decodes the files that a person has saved |
 //! | [`explore`] | exhaustive search over a few nodes |
 //! | `studies::experiments` | answers five questions about the built-in node |
 //! | `studies::sweep` | compares node settings |
@@ -53,6 +54,7 @@ pub mod process;
 pub mod recording;
 pub mod report;
 mod samples;
+mod saved;
 pub mod settings;
 pub mod shrink;
 pub mod sim;

@@ -5,6 +5,8 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use super::quoted;
+
 /// The maximum length of a shebang line.
 const SHEBANG_MAX: u64 = 256;
 
@@ -19,8 +21,9 @@ pub(super) fn find(path: &Path) -> Result<PathBuf, String> {
 
     let is_executable = fs::metadata(&found).is_ok_and(|data| data.is_file() && data.permissions().mode() & 0o111 != 0);
     if !is_executable {
-        let advice = usual_interpreter(path)
-            .map_or_else(String::new, |interpreter| format!(", or --bin {interpreter} -- {shown}"));
+        let advice = usual_interpreter(path).map_or_else(String::new, |interpreter| {
+            format!(", or --bin {interpreter} -- {}", quoted(&path.to_string_lossy()))
+        });
         return Err(format!("{shown} cannot be executed; chmod +x may help{advice}"));
     }
 
@@ -98,7 +101,7 @@ fn check_shebang(path: &Path) -> Result<(), String> {
             "its first line names the interpreter \"{}\\r\", which ends in a carriage return: save the file with \
              Unix line endings, or run sed -i 's/\\r$//' {}",
             line.trim(),
-            path.display()
+            quoted(&path.to_string_lossy())
         ));
     }
 
@@ -125,12 +128,11 @@ mod tests {
 
     #[track_caller]
     fn refused(name: &str, text: &str, mode: u32, words: &str) {
-        let path = std::env::temp_dir().join(format!("rumormill-{}-{name}", std::process::id()));
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(name);
         fs::write(&path, text).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-        let found = find(&path);
-        fs::remove_file(&path).unwrap();
-        let why = found.expect_err("the file should be rejected as not runnable");
+        let why = find(&path).expect_err("the file should be rejected as not runnable");
         assert!(why.contains(words), "{why}");
     }
 
@@ -147,6 +149,12 @@ mod tests {
         refused("d.py", "import sys\n", 0o755, "#!/usr/bin/env python3");
         refused("e.py", "#!/bin/sh\n", 0o644, "chmod +x may help, or --bin python3 -- ");
         refused("f.go", "package main\n", 0o644, "go build");
+    }
+
+    #[test]
+    fn a_suggested_command_quotes_its_path() {
+        refused("my node.sh", "#!/bin/sh\r\n", 0o755, "s/\\r$//' '/");
+        refused("my node.sh", "#!/bin/sh\n", 0o644, "--bin sh -- '/");
     }
 
     #[test]

@@ -188,7 +188,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
 }
 
 fn read(file: &Path) -> Result<Trail, String> {
-    let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
+    let text = crate::saved::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
     text.parse().map_err(|error| format!("{}: {error}", file.display()))
 }
 

@@ -248,7 +248,6 @@ fn this_command_with(drawn_seed: Option<u64>) -> String {
 
 /// Quotes a word for a shell.
 fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c);
-    let is_plain = !word.is_empty() && word.chars().all(plain);
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+    // Only a NUL cannot be quoted, and no path or argument has one.
+    shlex::try_quote(word).unwrap_or_default().into_owned()
 }

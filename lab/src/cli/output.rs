@@ -58,23 +58,12 @@ pub(super) fn new_folder(results: &Path, settings: &Settings) -> Result<PathBuf,
     Err(format!("{} has too many runs from this second", results.display()))
 }
 
-/// Seconds since 1970 as `20251121-031500`, UTC (days to civil date as in Hinnant, "chrono-Compatible Low-Level Date
-/// Algorithms").
+/// Seconds since 1970 as `20251121-031500`, UTC.
 pub(super) fn date(seconds: u64) -> String {
-    let days = seconds / 86_400 + 719_468;
-    let era = days / 146_097;
-    let day_of_era = days % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-
-    let hour = seconds / 3_600 % 24;
-    let minute = seconds / 60 % 60;
-    let second = seconds % 60;
-    format!("{year:04}{month:02}{day:02}-{hour:02}{minute:02}{second:02}")
+    // The formatter fails beyond the year 9999.
+    const LAST_SECOND: u64 = 253_402_300_799;
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.min(LAST_SECOND));
+    humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':', 'Z'], "").replace('T', "-")
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(super) fn read(options: &ReplayOptions) -> Result<Option<Recording>, String>
     let Some(path) = &options.replay else { return Ok(None) };
     let file = if path.is_dir() { path.join(recording::FILE) } else { path.clone() };
     let failed = |why: String| format!("--replay {}: {why}", file.display());
-    let text = std::fs::read_to_string(&file).map_err(|error| failed(error.to_string()))?;
+    let text = crate::saved::read(&file).map_err(failed)?;
     Recording::parse(&text).map(Some).map_err(failed)
 }
 

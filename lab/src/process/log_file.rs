@@ -77,7 +77,8 @@ mod tests {
 
     /// The log after several processes have each printed one text.
     fn saved(name: &str, texts: &[&[u8]]) -> Vec<u8> {
-        let path = std::env::temp_dir().join(format!("rumormill-{}-{name}.log", std::process::id()));
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(name);
         for text in texts {
             let mut log = LogFile::open(&path, HEAD.len() as u64).unwrap();
             for chunk in text.chunks(4_096) {
@@ -87,9 +88,7 @@ mod tests {
             log.append(b"too late");
         }
 
-        let saved = std::fs::read(&path).unwrap();
-        std::fs::remove_file(&path).unwrap();
-        saved
+        std::fs::read(&path).unwrap()
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::plot::{Axis, Colour, Layer, Mark, Moment, Panel, Sheet};
 use super::testing::{self, Sample, assert_well_formed};
@@ -10,23 +10,6 @@ use super::{About, compare, plot};
 use crate::judgement::Validity;
 use crate::settings::Settings;
 use crate::trace::{FaultChange, FaultEvent};
-
-/// A temporary folder that is removed on drop.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("rumormill-lab-report-{}-{name}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
 
 fn samples() -> Vec<(&'static str, Sample)> {
     vec![
@@ -44,11 +27,11 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     entries.map(|e| (e.file_name().into_string().unwrap(), fs::read(e.path()).unwrap())).collect()
 }
 
-/// The files of a run's results folder, by name. `name` must be unique, because tests run in parallel.
+/// The files of a run's results folder, by name. `name` starts the name of that folder.
 fn written(name: &str, sample: &Sample) -> BTreeMap<String, Vec<u8>> {
-    let folder = Folder::new(name);
-    sample.report().write_folder(&folder.0, &About::default()).unwrap();
-    files(&folder.0)
+    let folder = tempfile::TempDir::with_prefix(name).unwrap();
+    sample.report().write_folder(folder.path(), &About::default()).unwrap();
+    files(folder.path())
 }
 
 fn page(name: &str, sample: &Sample) -> String {
@@ -329,14 +312,14 @@ fn empty_sheet_does_not_panic() {
 
 #[test]
 fn page_links_only_to_existing_files() {
-    let folder = Folder::new("links");
-    fs::create_dir(folder.0.join("nodes")).unwrap();
-    fs::write(folder.0.join("nodes/n3.log"), "a panic").unwrap();
-    fs::write(folder.0.join("nodes/n4.log"), "").unwrap();
-    fs::write(folder.0.join("messages.log"), "").unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    fs::create_dir(folder.path().join("nodes")).unwrap();
+    fs::write(folder.path().join("nodes/n3.log"), "a panic").unwrap();
+    fs::write(folder.path().join("nodes/n4.log"), "").unwrap();
+    fs::write(folder.path().join("messages.log"), "").unwrap();
 
-    testing::faulty_run().report().write_folder(&folder.0, &About::default()).unwrap();
-    let page = fs::read_to_string(folder.0.join("report.html")).unwrap();
+    testing::faulty_run().report().write_folder(folder.path(), &About::default()).unwrap();
+    let page = fs::read_to_string(folder.path().join("report.html")).unwrap();
 
     for there in ["nodes/n3.log", "messages.log", "history.jsonl", "results.json"] {
         assert!(page.contains(&format!("<a href=\"{there}\">")), "{there}");
@@ -352,12 +335,12 @@ fn page_links_only_to_existing_files() {
 
 #[test]
 fn page_shows_date_version_and_command() {
-    let folder = Folder::new("about");
+    let folder = tempfile::tempdir().unwrap();
     let about = About { date: "2025-11-21 03:15 UTC".to_owned(), ..About::default() };
     let sample = testing::quiet_run();
 
-    sample.report().write_folder(&folder.0, &about).unwrap();
-    let page = fs::read_to_string(folder.0.join("report.html")).unwrap();
+    sample.report().write_folder(folder.path(), &about).unwrap();
+    let page = fs::read_to_string(folder.path().join("report.html")).unwrap();
 
     assert!(page.contains(&format!("2025-11-21 03:15 UTC, rumormill-lab {}", env!("CARGO_PKG_VERSION"))));
     assert!(page.contains(&format!("<code>{}</code>", sample.run().command)));
@@ -415,10 +398,10 @@ fn a_missed_limit_has_no_green_header() {
     assert!(page("missed-test", &sample).contains("verdict unsure"));
 
     // As a run of the challenge, it has failed.
-    let folder = Folder::new("missed");
+    let folder = tempfile::tempdir().unwrap();
     let mut report = sample.report();
     report.challenge = Some(testing::challenge("3d"));
-    report.write_folder(&folder.0, &About::default()).unwrap();
-    let page = fs::read_to_string(folder.0.join("report.html")).unwrap();
+    report.write_folder(folder.path(), &About::default()).unwrap();
+    let page = fs::read_to_string(folder.path().join("report.html")).unwrap();
     assert!(page.contains("verdict bad\">\n<h1>Gossip Glomers 3d: not passed</h1>") && !page.contains("VALID"));
 }

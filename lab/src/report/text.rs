@@ -164,37 +164,12 @@ pub(crate) fn escape(text: &str) -> String {
     safe
 }
 
-/// Wraps text to lines of at most `width` characters, breaking at spaces where possible.
+/// Wraps text to lines of at most `width` columns, breaking at spaces where possible.
 pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
-    let width = width.max(1);
-    let mut lines = Vec::new();
-    let mut line = String::new();
-    let mut used = 0;
-    for word in text.split(' ').filter(|word| !word.is_empty()) {
-        let mut rest: Vec<char> = word.chars().collect();
-        if used > 0 && used + 1 + rest.len() > width {
-            lines.push(std::mem::take(&mut line));
-            used = 0;
-        }
-        if used > 0 {
-            line.push(' ');
-            used += 1;
-        }
-
-        // A word that is longer than a line is broken.
-        while used + rest.len() > width {
-            let head: String = rest.drain(..width - used).collect();
-            lines.push(std::mem::take(&mut line) + &head);
-            used = 0;
-        }
-        used += rest.len();
-        line.extend(rest);
-    }
-
-    if !line.is_empty() {
-        lines.push(line);
-    }
-    lines
+    // A break at a hyphen would split the names of options.
+    let options = textwrap::Options::new(width.max(1)).word_splitter(textwrap::WordSplitter::NoHyphenation);
+    let words: Vec<_> = text.split(' ').filter(|word| !word.is_empty()).collect();
+    textwrap::wrap(&words.join(" "), options).into_iter().filter(|line| !line.is_empty()).map(String::from).collect()
 }
 
 /// Like [`wrap`], but ends with an ellipsis after `max` lines.

@@ -1,6 +1,9 @@
 //! Turns a saved page into the text that a browser or an editor shows.
 
+use encoding_rs::WINDOWS_1252;
 use html5gum::{DefaultEmitter, Token, Tokenizer};
+
+use crate::saved;
 
 /// The elements that do not break a line.
 const INLINE: [&str; 24] = [
@@ -12,30 +15,17 @@ const INVISIBLE: [&str; 5] = ["noscript", "script", "style", "template", "title"
 
 /// Decodes the characters, unifies the line ends, and reduces HTML to its text.
 pub(super) fn decode(page: &[u8]) -> Result<String, String> {
-    // Windows writes UTF-16 with a byte order mark.
-    let text = match page {
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes)?,
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => from_utf8_or_latin_1(rest),
+    let text = match saved::decode(page) {
+        Ok(text) => text,
+        // Without a byte order mark, the page is Latin-1, as browsers read it. Each byte is a different character there.
+        Err(why) => match WINDOWS_1252.decode(page) {
+            (text, _, false) => text,
+            _ => return Err(why.into()),
+        },
     };
 
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     Ok(if is_html(&text) { visible_text(&text) } else { text })
-}
-
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-    String::from_utf16(&units).map_err(|_| "its UTF-16 is damaged; save the page again, as UTF-8".to_owned())
-}
-
-/// Reads each byte that is not UTF-8 as Latin-1. One replacement character would make different texts equal.
-fn from_utf8_or_latin_1(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        text += chunk.valid();
-        text.extend(chunk.invalid().iter().copied().map(char::from));
-    }
-    text
 }
 
 fn tokens(text: &str) -> impl Iterator<Item = Token> {

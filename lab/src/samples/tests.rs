@@ -82,7 +82,7 @@ fn different_characters_stay_different_in_any_encoding() {
     assert_eq!(echoes(b"Input\n{\"echo\":\"caf\xe9\"}\nOutput\n{\"echo\":\"caf\xe8\"}"), ["café", "cafè"]);
 
     let lone_surrogate = [0xff, 0xfe, 0x00, 0xd8];
-    assert!(cases(&lone_surrogate).unwrap_err().contains("UTF-16 is damaged"));
+    assert!(cases(&lone_surrogate).unwrap_err().contains("save it as UTF-8"));
 }
 
 #[test]

@@ -17,7 +17,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("net", &["settings", "trace"]),
     ("fault", &["settings"]),
     ("explore", &[]),
-    ("samples", &[]),
+    ("saved", &[]),
+    ("samples", &["saved"]),
     ("recording", &["settings", "history", "trace", "fault"]),
     ("check", &["settings", "history", "trace", "judgement", "diagnostic"]),
     ("workload", &["settings", "history", "trace", "judgement", "diagnostic", "check"]),
@@ -47,6 +48,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "saved",
             "settings",
             "history",
             "trace",

@@ -39,7 +39,8 @@ fn an_irreversible_failure_ends_a_challenge_early_and_fits_on_a_screen() {
 
 #[test]
 fn stderr_appears_between_the_messages() {
-    fs::write(path("split.schedule"), "0 partition one n1").unwrap();
+    // Editors on Windows add the byte order mark.
+    fs::write(path("split.schedule"), "\u{feff}0 partition one n1").unwrap();
     let command = "test --node-count 2 --write-share 1 --time-limit 0.5 --recovery 10 --schedule @split.schedule";
     fails("no_retry", command, &["n0 logs forwarding 0 to n1", "n0 ✗ n1 broadcast 0", "stderr is approximate"]);
 
