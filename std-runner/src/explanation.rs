@@ -12,14 +12,6 @@ const OTHER_PROTOCOL: &str = "the sender has the other protocol, so the two node
     --feature-level 2, or all without it. A cluster of version 0.1.12 that is held below level 2 must switch to it on \
     0.1.12 first";
 
-/// Some editors and shells prepend this to their output.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-
-/// Strips a leading byte order mark. Returns `None` if there is none.
-pub(crate) fn without_mark(line: &[u8]) -> Option<&[u8]> {
-    line.strip_prefix(BYTE_ORDER_MARK)
-}
-
 /// Returns the cause and the remedy for a rejected line.
 pub(crate) fn explain(why: Rejected, line: &[u8]) -> &'static str {
     match why {
@@ -47,7 +39,7 @@ fn explain_syntax(line: &[u8], at: usize) -> &'static str {
         "the line is blank; each line must be a message"
     } else if line.contains(&0) || str::from_utf8(line).is_err() {
         "the line is not UTF-8 text; save the input as UTF-8"
-    } else if without_mark(line).is_some() {
+    } else if line.starts_with("\u{feff}".as_bytes()) {
         "the line starts with a byte order mark; save the input without one"
     } else if ["'", "\u{201c}", "\u{201d}"].iter().any(|quote| rest.starts_with(quote.as_bytes())) {
         "the line has single or typographic quotes; JSON needs plain double quotes"

@@ -74,7 +74,7 @@ impl<S: Application> Process<S> {
             Next::Line(line) if self.old_requests.is_old(line) => self.skip_old_request(),
             Next::Line(line) => {
                 if let Err(why) = self.node.handle_line(now, line) {
-                    self.warnings.handle_rejected(&mut self.node, now, why, line);
+                    self.warnings.handle_rejected(&self.node, why, line);
                 }
             }
             Next::TooLong => self.warnings.report_too_long(&mut self.node),

@@ -30,7 +30,6 @@ impl OldRequests {
     fn inspect(&mut self, line: &[u8]) -> bool {
         self.inspected += 1;
 
-        let line = crate::explanation::without_mark(line).unwrap_or(line);
         let mut message = Message::new();
         let Ok(()) = message.decode(line) else { return false };
 

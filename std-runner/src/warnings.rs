@@ -3,9 +3,9 @@
 use std::io;
 
 use rumormill_core::data_type::Application;
-use rumormill_core::{Malformed, Node, Now, Rejected, Skipped};
+use rumormill_core::{Malformed, Node, Rejected, Skipped};
 
-use crate::explanation::{EXAMPLE, TOO_LONG, explain, without_mark};
+use crate::explanation::{EXAMPLE, TOO_LONG, explain};
 use crate::report::RateLimit;
 
 /// What has been logged so far.
@@ -24,9 +24,9 @@ impl Warnings {
         Self { limit: RateLimit::default(), incarnation, has_logged_example: false, has_logged_split: false }
     }
 
-    /// Logs a rejected line. Before `init`, retries without a byte order mark and logs an example for the user.
+    /// Logs a rejected line. Before `init`, also logs an example for the user.
     #[cold]
-    pub(crate) fn handle_rejected(&mut self, node: &mut Node<impl Application>, now: Now, why: Rejected, line: &[u8]) {
+    pub(crate) fn handle_rejected(&mut self, node: &Node<impl Application>, why: Rejected, line: &[u8]) {
         // The rate limit could hide this one, and the default level of warnings understates a split cluster.
         if why == Rejected::OtherProtocol && !self.has_logged_split {
             self.has_logged_split = true;
@@ -38,18 +38,12 @@ impl Warnings {
             return;
         }
 
-        let (result, line) = match without_mark(line) {
-            Some(rest) => (node.handle_line(now, rest), rest),
-            None => (Err(why), line),
-        };
-        match result {
-            Ok(()) => {}
+        if why == Rejected::Stranger {
             // This is normal after a restart, and anti-entropy recovers the data.
-            Err(Rejected::Stranger) => tracing::info!("dropped a peer's message that arrived before init"),
-            Err(why) => {
-                self.log_rejection(why, line);
-                self.log_example();
-            }
+            tracing::info!("dropped a peer's message that arrived before init");
+        } else {
+            self.log_rejection(why, line);
+            self.log_example();
         }
     }
 

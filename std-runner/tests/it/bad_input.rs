@@ -594,12 +594,7 @@ fn bad_lines_are_logged_with_a_rate_limit() {
 }
 
 #[test]
-fn a_bom_is_skipped_and_a_bad_first_line_is_explained() {
-    let mut node = Node::spawn(&[]);
-    node.send_bytes(b"\xef\xbb\xbf{\"src\":\"c1\",\"dest\":\"n1\",\"body\":{\"type\":\"init\",\"msg_id\":1,\"node_id\":\"n1\",\"node_ids\":[\"n1\"]}}\n");
-    assert!(node.next_line(crate::support::TIMEOUT).is_some(), "`init` should be answered");
-    node.finish();
-
+fn a_bad_first_line_is_explained() {
     let mut node = Node::spawn(&[]);
     node.send_bytes(b"{'src':'c1'}\n{'src':'c1'}\n");
     let stderr = node.finish().stderr;
