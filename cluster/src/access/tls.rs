@@ -9,6 +9,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 
 use super::files;
+use crate::identity::lines;
+use crate::text;
 
 /// The first byte of a TLS handshake.
 pub(crate) const TLS_HANDSHAKE: u8 = 22;
@@ -16,12 +18,14 @@ pub(crate) const TLS_HANDSHAKE: u8 = 22;
 /// The current TLS configuration.
 pub type InForce = watch::Receiver<Arc<ServerConfig>>;
 
-/// Removes what editors add to PEM text: blanks at the ends of lines, and a byte order mark for each concatenated file.
+/// Decodes PEM text, and removes the blanks at the ends of its lines.
 #[must_use]
-pub fn normalize_pem(text: &[u8]) -> Vec<u8> {
-    let lines = text.split(|byte| matches!(byte, b'\n' | b'\r'));
-    let lines = lines.map(|line| line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii_end());
-    lines.collect::<Vec<_>>().join(&b'\n')
+pub fn normalize_pem(file: &[u8]) -> Vec<u8> {
+    // The parser ignores the text around the sections, which may be in any encoding, and refuses other bytes in them.
+    let text = text::decode(file).unwrap_or_else(|_| String::from_utf8_lossy(file));
+    // A chain is often several files in a row, each of which has brought its byte order mark.
+    let lines = lines(&text).map(|line| line.trim_start_matches('\u{feff}').trim_ascii_end());
+    lines.collect::<Vec<_>>().join("\n").into_bytes()
 }
 
 /// Describes invalid PEM text. The parser's own errors quote a line, which can be a whole private key. That also holds

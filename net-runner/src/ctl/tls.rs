@@ -13,7 +13,7 @@ use tokio_rustls::client::TlsStream;
 use rumormill_cluster::runner::access::tls::normalize_pem;
 use rumormill_cluster::runner::transport::tls::provider;
 
-/// Read once, because each request has its own connection.
+/// Read once, because a command can open many connections.
 static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     let _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
