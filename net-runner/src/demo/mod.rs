@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use crate::ctl::print;
 use node::{Folder, Node};
 use ports::Ports;
+use rumormill_cluster::runner::text::shell_word;
 
 pub use node::NODE;
 
@@ -45,7 +46,7 @@ pub fn main(args: &[OsString]) -> Result<(), String> {
         tokio::pin!(stopped);
         let folder = Folder::new()?;
         let ports = Ports::claim()?;
-        let program = program_name(&args[0]);
+        let program = &shell_word(&args[0].to_string_lossy());
 
         let nodes = tokio::select! {
             biased;
@@ -90,15 +91,9 @@ fn stopped() -> io::Result<impl Future<Output = ()>> {
     })
 }
 
-/// The program name for the printed commands. A path that would need shell quoting is omitted.
-fn program_name(program: &OsString) -> &str {
-    let is_plain = |text: &&str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte));
-    program.to_str().filter(is_plain).unwrap_or("rumormill-net")
-}
-
 /// Runs all steps, and returns the nodes.
 async fn run_steps<'f>(folder: &'f Folder, ports: &Ports, program: &str) -> Result<[Node<'f>; 3], String> {
-    let show_start = |node: &Node<'_>| print(&format!("  $ {program} --config {}\n", node.config()));
+    let show_start = |node: &Node<'_>| print(&format!("  $ {program} --config {}\n", shell_word(&node.config())));
     let show =
         |node: &Node<'_>, command: &str| print(&format!("  $ redis-cli -p {} {command}\n", node.at.redis.port()));
     let run = async |node: &Node<'_>, command: &str| {

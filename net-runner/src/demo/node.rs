@@ -1,13 +1,14 @@
 //! A demo node: a child process on loopback that writes only to the demo's directory. Both are cleaned up on drop.
 
 use std::env;
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, File, Permissions};
+use std::io::Write as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 use toml::Table;
 
@@ -27,16 +28,20 @@ const LOG_LINES: usize = 20;
 
 /// The directory with the secret and all nodes' data.
 #[derive(Debug)]
-pub(super) struct Folder(String);
+pub(super) struct Folder(TempDir);
 
 impl Folder {
     /// Creates the directory, accessible only to this user, and a secret in it.
     pub(super) fn new() -> Result<Self, String> {
-        let path = env::temp_dir().join(format!("rumormill-demo-{}", &new_secret()[..8]));
-        let failed = |why: &str| format!("{}: {why}. Set TMPDIR to use another directory", path.display());
-        let text = path.to_str().ok_or_else(|| failed("the path is not valid UTF-8"))?.to_owned();
-        DirBuilder::new().mode(0o700).create(&path).map_err(|error| failed(&error.to_string()))?;
-        let folder = Self(text);
+        let parent = env::temp_dir();
+        let failed = |why: &str| format!("{}: {why}. Set TMPDIR to use another directory", parent.display());
+        if parent.to_str().is_none() {
+            return Err(failed("the path is not valid UTF-8"));
+        }
+
+        let private = Permissions::from_mode(0o700);
+        let folder = tempfile::Builder::new().prefix("rumormill-demo-").permissions(private).tempdir_in(&parent);
+        let folder = Self(folder.map_err(|error| failed(&error.to_string()))?);
 
         let secret = File::options().write(true).create_new(true).mode(0o600).open(folder.path("secret"));
         let written = secret.and_then(|mut secret| secret.write_all(new_secret().as_bytes()));
@@ -45,15 +50,7 @@ impl Folder {
     }
 
     fn path(&self, name: &str) -> String {
-        format!("{}/{name}", self.0)
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.0) {
-            let _ = writeln!(io::stderr(), "cannot remove {}: {error}", self.0);
-        }
+        self.0.path().join(name).display().to_string()
     }
 }
 
