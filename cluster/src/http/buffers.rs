@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use axum::body::{Body, Bytes, to_bytes};
+use axum::http::header::EXPECT;
 use axum::http::{Response, StatusCode};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt as _, Either, Full};
@@ -102,18 +103,40 @@ impl Output {
     }
 }
 
-/// Reads a large body into reserved memory. It is cut off beyond `limit` bytes, which the endpoint then rejects.
+/// Discards the body of a refused request in the background. Closing the connection instead would reset it, and a
+/// client that is still sending would miss the response.
+fn discard_body(app: &App, request: Request<impl RequestBody>) {
+    // Such a client sends nothing unless its body is read.
+    if request.headers().contains_key(EXPECT) {
+        return;
+    }
+
+    let mut body = Box::pin(request.into_body());
+    let discard = async move { while body.frame().await.is_some_and(|frame| frame.is_ok()) {} };
+    app.handle.0.runtime.spawn(async { timeout(REQUEST_TIMEOUT, discard).await });
+}
+
+/// Reads a large body into reserved memory. One that declares more than `limit` bytes is refused unread. One of unknown
+/// size is cut off beyond that, which the endpoint then rejects.
 pub(super) async fn buffer_request<B: RequestBody>(
     app: &App,
     request: Request<B>,
     limit: impl FnOnce(&str) -> usize,
 ) -> Result<(Request<Either<B, Full<Bytes>>>, Option<Reservation>), Problem> {
     let size = request.body().size_hint();
-    if request.method().is_safe() || size.upper().is_some_and(|bytes| bytes <= OWN_BYTES as u64) {
+    if request.method().is_safe() {
         return Ok((request.map(Either::Left), None));
     }
 
     let limit = limit(request.uri().path());
+    if size.lower() > limit as u64 {
+        discard_body(app, request);
+        return Err(Problem::body_too_large(limit));
+    }
+    if size.upper().is_some_and(|bytes| bytes <= OWN_BYTES as u64) {
+        return Ok((request.map(Either::Left), None));
+    }
+
     let (head, body) = request.into_parts();
     let pool = &app.handle.status().pools.clients;
     let mut reservation = Reservation::new(pool, Direction::Input);

@@ -53,6 +53,10 @@ impl Problem {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "this endpoint does not support this method")
     }
 
+    pub(super) fn body_too_large(limit: usize) -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the request body exceeds {limit} bytes"))
+    }
+
     pub(super) fn key_not_found() -> Self {
         Self::coded(KEY_NOT_FOUND, "Key not found")
     }

@@ -154,7 +154,7 @@ pub(super) async fn body_bytes(app: &App, request: Request<impl RequestBody>) ->
     let body = timeout(REQUEST_TIMEOUT, Limited::new(request.into_body(), limit).collect()).await;
     let body = body.map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"))?;
     let body = body.map_err(|error| match error.is::<LengthLimitError>() {
-        true => Problem::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the request body exceeds {limit} bytes")),
+        true => Problem::body_too_large(limit),
         false => Problem::bad(format!("the request body is incomplete or malformed: {error}")),
     })?;
     Ok(body.to_bytes().into())
