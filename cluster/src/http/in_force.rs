@@ -10,6 +10,8 @@ pub struct InForce {
     /// The long flag name.
     pub name: String,
     pub value: Option<String>,
+    /// What the help states as the default, for an option that has no value unless it is set.
+    pub default: Option<String>,
     /// `default`, the flag, the variable, or `--config`.
     pub from: String,
 }
@@ -19,7 +21,7 @@ fn of_node(name: &str, config: &Config, limits: &Limits) -> Option<String> {
     let number = match name {
         "strategy" => return Some(config.strategy.name().into()),
         "fanout" => config.fanout.into(),
-        "gossip-interval-ms" => config.gossip_interval_ms? as usize,
+        "gossip-interval-ms" => return Some(config.gossip_interval_ms.map_or("adaptive".into(), |ms| ms.to_string())),
         "incarnation" => return Some(config.incarnation.to_string()),
         "max-message-bytes" => config.max_message_bytes,
         "max-values" => limits.values,
@@ -45,7 +47,8 @@ pub(super) fn current(options: &[InForce], config: &Config, limits: &Limits) -> 
         let is_changed = own.is_some() && option.value.is_some() && own != option.value;
         let from = if is_changed { "a configure request" } else { &option.from };
         // The seed is secret, because it would allow hash flooding.
-        let value = if option.name == "seed" { None } else { own.or_else(|| option.value.clone()) };
+        let value = own.or_else(|| option.value.clone()).or_else(|| option.default.clone());
+        let value = value.filter(|_| option.name != "seed");
         json!({"name": option.name, "value": value, "from": from})
     };
     json!({"options": options.iter().map(option).collect::<Vec<_>>()})
