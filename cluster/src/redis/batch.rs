@@ -188,7 +188,15 @@ impl Batch {
         }
 
         let growth = self.input_growth();
-        let fits = self.input.try_set(self.reserved_with(growth));
+        let reserved = self.reserved_with(growth);
+        // The first buffer is part of the connection's own memory, even if a transaction has taken all the rest.
+        // Without it, the next request could not even be read and refused.
+        let is_first_buffer = capacity < INPUT_BYTES_MIN && growth == INPUT_BYTES_MIN;
+        if is_first_buffer {
+            self.input.set(reserved);
+        }
+
+        let fits = is_first_buffer || self.input.try_set(reserved);
         if fits {
             let input = self.requests.input();
             input.reserve_exact(capacity + growth - input.len());

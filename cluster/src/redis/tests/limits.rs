@@ -6,6 +6,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::sleep;
 
 use super::{Server, encode};
+use crate::memory::pool::{Direction, Reservation};
 use crate::redis::connection::CLIENT_TIMEOUT;
 use crate::redis::context::RedisConfig;
 use crate::redis::limits::{COLLECTION_KEY_BYTES_MAX, NAME_BYTES_MAX};
@@ -141,6 +142,26 @@ async fn an_exhausted_pool_rejects_large_requests_and_replies() {
     drop(client);
     sleep(Duration::from_millis(1)).await;
     assert_eq!(server.shared.pool.free(), POOL_BYTES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_that_leaves_no_memory_for_its_next_request_fails_and_its_connection_continues() {
+    let server = Server::start(RedisConfig::default(), POOL_BYTES).await;
+    let mut client = server.connect();
+    let value = vec![b'v'; 900_000];
+    client.expect("MULTI => +OK").await;
+
+    // The first command moves from the input buffer into the transaction, and leaves nothing for a new buffer.
+    let mut rest = Reservation::new(&server.shared.pool, Direction::Input);
+    let request = encode(&[b"SET", b"a", &value]);
+    let (start, end) = request.split_at(request.len() - 1);
+    client.send(start).await;
+    rest.set(POOL_BYTES);
+    client.send(end).await;
+    assert_eq!(client.reply().await, "+QUEUED");
+
+    assert!(client.ask(&[b"SET", b"b", &value]).await.starts_with("-OOM"));
+    client.expect("EXEC => -EXECABORT ...\nEXISTS a => :0").await;
 }
 
 #[tokio::test(start_paused = true)]
