@@ -312,6 +312,24 @@ async fn dead_full_or_joining_members_cause_no_backpressure() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn writes_that_are_queued_together_share_one_sync() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Site::new(Strategy::Relay).start_with("n2", 20_000, |config| {
+        config.disk = Disk::new(Some(folder.path().into()));
+        config.seeds = Vec::new();
+    });
+    let put = |key: i64| Op::Put { key: key.to_string(), value: Stored::Int(key), ttl_ms: None };
+    node.handle.execute(put(0)).await.unwrap();
+
+    // The query is queued behind the writes, so a disk write can start between them only if the batch ends.
+    let _writes = node.handle.submit_batch((0..2_000).map(put).collect()).await.unwrap();
+    let staged = node.handle.query(|member, _| member.replica().staged()).await.unwrap();
+
+    assert_eq!(staged, 2_000);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_writes_is_committed_in_bounded_batches() {
     let folder = std::env::temp_dir().join(format!("rumormill-load-{}", std::process::id()));
     let node = Site::new(Strategy::Relay).start_with("n2", 20_000, |config| {
