@@ -1,4 +1,6 @@
 //! Numbered changes for HTTP watches. Recent changes are retained so that a client can resume after a disconnect.
+//!
+//! The changelog also owns the running [`Exports`], because whatever breaks the sequence of changes must end them too.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -9,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::entry::{List, Name};
+use super::export::Exports;
 use super::json;
 
 /// Bounds of the replay buffer: changes, and bytes of strings in them.
@@ -89,6 +92,7 @@ pub struct Changelog {
     by_name: HashMap<(List, Name), Vec<Queue>>,
     by_prefix: Vec<(Filter, Queue)>,
     subscribed_since_sweep: usize,
+    pub(crate) exports: Exports,
 }
 
 impl Changelog {
@@ -97,7 +101,7 @@ impl Changelog {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.retained_bytes + self.retained.len() * size_of::<Change>()
+        self.retained_bytes + self.retained.len() * size_of::<Change>() + self.exports.bytes()
     }
 
     pub(crate) fn set_max_bytes(&mut self, bytes: usize) {
@@ -112,19 +116,23 @@ impl Changelog {
         self.named_since.is_some()
     }
 
-    /// Drops all subscribers and stops recording. The gap in the numbers keeps clients from resuming across it.
+    /// Drops all subscribers, aborts all exports, and stops recording. The gap in the numbers keeps clients from
+    /// resuming across it.
     pub(super) fn reset(&mut self) {
         *self = Self { last: self.last + 1, max_bytes: self.max_bytes, ..Self::default() };
     }
 
-    /// Releases the replay buffer if no client has watched for a while.
+    /// Releases the replay buffer if no client has watched for a while, and the exports that have no client.
     pub(super) fn release_if_idle(&mut self) {
+        self.exports.release_abandoned();
         let Some(active_at) = self.active_at else { return };
         self.sweep();
         if !self.by_name.is_empty() || !self.by_prefix.is_empty() {
             self.active_at = Some(Instant::now());
         } else if active_at.elapsed() >= IDLE_TIMEOUT {
+            let exports = std::mem::take(&mut self.exports);
             self.reset();
+            self.exports = exports;
         }
     }
 

@@ -11,6 +11,8 @@ mod budget;
 mod census;
 mod changelog;
 mod entry;
+#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the HTTP API exports"))]
+pub(crate) mod export;
 mod index;
 pub(crate) mod json;
 mod lists;
@@ -189,6 +191,7 @@ impl Keyspace {
             || self.lists.is_active()
             || self.scan_index.is_active()
             || self.versions.is_active()
+            || self.changelog.exports.is_active()
             || self.is_watched()
     }
 
@@ -261,6 +264,7 @@ impl Keyspace {
             return;
         }
         self.versions.update(entry);
+        self.changelog.exports.note_change(entry, member);
         let Some(subject) = Subject::of(entry) else { return };
         self.lists.fields.update(entry);
         self.scan_index.update(member, entry);
