@@ -38,7 +38,7 @@ fn required_role(method: &Method, path: &str) -> Option<Role> {
         "" | "page.css" | "page.js" | "openapi.json" | "metrics" | "stats" | "links" | "members" if reads => {
             Some(Role::Metrics)
         }
-        "set" | "counter" | "store" | "keys" | "counters" | "sets" | "changes" | "usage" => {
+        "set" | "counter" | "store" | "keys" | "counters" | "sets" | "changes" | "usage" | "export" => {
             Some(if reads { Role::Read } else { Role::Write })
         }
         // The handler requires `admin` for lines that do more than access data.

@@ -7,6 +7,7 @@ pub mod access;
 mod buffers;
 mod cluster;
 mod entries;
+pub mod export;
 mod figures;
 mod history;
 mod import;
@@ -186,6 +187,7 @@ pub fn router(app: App) -> Router {
         .route("/keys", get(keys::list))
         .route("/counters", get(named::counters))
         .route("/sets", get(named::sets))
+        .route("/export", get(export::export))
         .route("/usage", get(usage::usage))
         .route("/ready", get(operation::ready))
         .fallback(|| async { Problem::new(StatusCode::NOT_FOUND, "no such endpoint") })

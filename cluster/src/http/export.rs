@@ -1,0 +1,110 @@
+//! `GET /export`: streams the records of a consistent export, for `ctl export`.
+//!
+//! It is one response, so a load balancer cannot mix the data of several nodes, and a restart of the node breaks it.
+
+use std::convert::Infallible;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use axum::body::Body;
+use axum::extract::{Query, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse as _;
+use futures_util::stream;
+use tokio::time::Instant;
+
+use super::buffers::Output;
+use super::problem::{Problem, UNAVAILABLE};
+use super::request::{Parameters, parameters};
+use super::response::UNBUFFERED;
+use super::{App, Reply};
+use crate::handle::Access;
+use crate::keyspace::STEP_BYTES;
+pub use crate::keyspace::export::record::{Frame, HEADER_BYTES, Lengths, MEDIA_TYPE, Record};
+use crate::keyspace::export::{Chunk, Ticket, Time};
+
+/// How often a step waits for memory. The waits together are shorter than the silence that `ctl` tolerates.
+const MEMORY_WAITS_MAX: usize = 6;
+
+/// A response in progress.
+struct Export {
+    app: App,
+    ticket: Ticket,
+    /// The memory of the chunk that the server is sending.
+    output: Output,
+    started_at: Instant,
+    /// The same moment on the client's clock.
+    started_unix_ms: u64,
+    was_caught_up: bool,
+}
+
+impl Export {
+    async fn reserve_memory(&mut self) -> Result<(), String> {
+        self.output.set(0);
+        let mut waits = 0;
+        loop {
+            waits += 1;
+            match self.output.extend(&self.app, 0, STEP_BYTES).await {
+                Ok(_) => return Ok(()),
+                Err(problem) if waits == MEMORY_WAITS_MAX => return Err(problem.detail),
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// After an error the export cannot continue, because the records of a step may be lost.
+    async fn step(&mut self) -> Result<Chunk, String> {
+        self.reserve_memory().await?;
+
+        let Self { started_at, started_unix_ms, .. } = *self;
+        let ticket = self.ticket.clone();
+        let chunk = self.app.handle.read_step(move |member, keyspace, now| {
+            let unix_ms = started_unix_ms.saturating_add(started_at.elapsed().as_millis() as u64);
+            keyspace.changelog().exports.step(&ticket, member, Time { now, unix_ms })
+        });
+        let chunk = chunk.await.map_err(|error| error.to_string())?.map_err(|abort| abort.to_string())?;
+
+        self.output.set(chunk.records.len());
+        self.was_caught_up &= self.app.handle.has_caught_up();
+        Ok(chunk)
+    }
+
+    /// The next part of the body, and the export unless that part is the last.
+    async fn next(mut self) -> (Vec<u8>, Option<Self>) {
+        let mut records = Vec::new();
+        match self.step().await {
+            Ok(Chunk { records, is_last: false }) => return (records, Some(self)),
+            Ok(chunk) => {
+                records = chunk.records;
+                Record::End { was_caught_up: self.was_caught_up }.append_to(&[], &mut records);
+            }
+            Err(why) => Record::Aborted(&why).append_to(&[], &mut records),
+        }
+        (records, None)
+    }
+}
+
+/// `now_ms` is the client's time. Deadlines count from it, so that a wrong clock of the node does not move them.
+pub(super) async fn export(State(app): State<App>, Query(query): Parameters) -> Reply {
+    let started_at = Instant::now();
+    let started_unix_ms = match parameters(&query, ["now_ms"])? {
+        [Some(text)] => text.parse().map_err(|_| Problem::bad("now_ms must be a Unix time in milliseconds"))?,
+        [None] => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
+    };
+    app.handle.admit(Access::Read)?;
+
+    let was_caught_up = app.handle.has_caught_up();
+    let max_bytes = app.buffer_bytes();
+    let ticket = app.handle.read_keyspace(move |_, keyspace, _| keyspace.changelog().exports.start(max_bytes)).await?;
+    let ticket = ticket.ok_or_else(|| Problem {
+        reason: Some("buffers-full"),
+        ..Problem::coded(UNAVAILABLE, "the memory for exports is in use; retry when another export has ended")
+    })?;
+
+    // A step runs only when the server asks for more, so a slow client is not buffered for.
+    let export = Export { output: Output::new(&app), app, ticket, started_at, started_unix_ms, was_caught_up };
+    let chunks = stream::unfold(Some(export), async |export| {
+        let (records, export) = export?.next().await;
+        Some((Ok::<_, Infallible>(records), export))
+    });
+    Ok((UNBUFFERED, [(CONTENT_TYPE, MEDIA_TYPE)], Body::from_stream(chunks)).into_response())
+}
