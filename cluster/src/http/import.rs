@@ -1,4 +1,4 @@
-//! `POST /import`: writes keys of all types and counters in bulk, for `ctl import`.
+//! `POST /import`: writes keys of all types, counters and elements of sets in bulk, for `ctl import`.
 //!
 //! A parsed line takes about as much memory as its text: no JSON tree is built, and surplus entries are skipped.
 
@@ -15,19 +15,24 @@ use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::json;
 use serde_json::value::RawValue;
+use tokio::task::unconstrained;
 
 use super::problem::{Problem, too_long};
 use super::{App, Reply};
-use crate::handle::PIPELINE_DEPTH;
+use crate::keyspace::Stored;
 use crate::replica::{Entries, Op, OpError, Restored};
 
 /// Limits of one request: lines, and entries in all lines together.
 const LINES_MAX: usize = 10_000;
 const ENTRIES_MAX: usize = 2_048;
+/// The writes of one request that may be in flight. The disk is synced about once for this many.
+const PIPELINE_DEPTH: usize = 2_048;
 /// The parser's error can repeat a whole string of the line.
 const ERROR_CHARS_MAX: usize = 256;
 
-#[derive(Deserialize)]
+const NOT_A_DELTA: &str = "the value of a counter must be a 64-bit integer";
+
+#[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Type {
     String,
@@ -35,6 +40,8 @@ enum Type {
     Set,
     Zset,
     Counter,
+    /// Of a named set, or of the unnamed one.
+    Element,
 }
 
 #[derive(Deserialize)]
@@ -45,6 +52,7 @@ struct Line<'a> {
     #[serde(default)]
     db: u8,
     name: Option<String>,
+    integer_name: Option<i64>,
     #[serde(borrow)]
     name_base64: Option<Base64<'a>>,
     #[serde(borrow)]
@@ -74,7 +82,7 @@ struct Entry<'a> {
 }
 
 /// Borrows from the body, which serde does not do for a `Cow` in an `Option`.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(transparent)]
 struct Base64<'a>(#[serde(borrow)] Cow<'a, str>);
 
@@ -132,8 +140,42 @@ impl Entry<'_> {
 }
 
 impl Line<'_> {
+    /// The `value` of an integer key or of an element.
+    fn scalar(&self) -> Result<Stored, String> {
+        let integer = self.value.and_then(|json| json.get().parse().ok()).map(Stored::Int);
+        let scalar = integer.or_else(|| Some(Stored::Text(text(self.value?)?.into())));
+        scalar.ok_or_else(|| "value must be a 64-bit integer or a string".into())
+    }
+
+    /// An element, an integer key, or an addition to the unnamed counter.
+    fn into_scalar_op(self) -> Result<Op, String> {
+        if self.db != 0 || self.ttl_ms.is_some() || self.name_base64.is_some() {
+            return Err("db, ttl_ms and name_base64 need a key or a counter whose name is a string".into());
+        }
+
+        let value = self.scalar();
+        match (self.kind, self.name, self.integer_name) {
+            (Type::Element, None, None) => Ok(Op::Broadcast { value: value? }),
+            (Type::Element, Some(set), None) => match value? {
+                Stored::Text(element) => Ok(Op::SetAdd { set: set.into(), element: element.to_string() }),
+                Stored::Int(_) => Err("an element of a named set must be a string".into()),
+            },
+            (Type::String, None, Some(key)) => Ok(Op::Write { key: Stored::Int(key), value: Some(value?) }),
+            (Type::Counter, None, None) => match value? {
+                Stored::Int(delta) => Ok(Op::Add { delta }),
+                Stored::Text(_) => Err(NOT_A_DELTA.into()),
+            },
+            _ => Err("exactly one of name and name_base64 is required".into()),
+        }
+    }
+
     fn into_op(self) -> Result<Op, String> {
-        let name = bytes("name", self.name, self.name_base64)?;
+        let has_name = self.name.is_some() || self.name_base64.is_some();
+        if !has_name || self.integer_name.is_some() {
+            return self.into_scalar_op();
+        }
+
+        let name = bytes("name", self.name.clone(), self.name_base64.clone())?;
         let ttl_ms = self.ttl_ms;
         if self.db >= COUNTER_DATABASE || ttl_ms == Some(0) {
             return Err(format!("db must be below {COUNTER_DATABASE}, and ttl_ms above 0"));
@@ -142,7 +184,8 @@ impl Line<'_> {
         let key = Key::new(self.db, &name).into_owned();
         let integer = self.value.and_then(|json| json.get().parse().ok());
         let entries = match (self.kind, integer) {
-            (Type::Counter, None) => return Err("the value of a counter must be a 64-bit integer".into()),
+            (Type::Element, _) => return self.into_scalar_op(),
+            (Type::Counter, None) => return Err(NOT_A_DELTA.into()),
             (Type::Counter, Some(delta)) => {
                 let name = String::from_utf8(name).map_err(|_| "the name of a counter must be UTF-8")?.into();
                 return Ok(match ttl_ms {
@@ -204,7 +247,8 @@ pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
         for line in lines.by_ref().take(PIPELINE_DEPTH - in_flight.len()) {
             let appends = matches!(line, Ok(Op::Restore { value: Restored::Collection { appends: true, .. }, .. }));
             in_flight.push_back(match line {
-                Ok(op) => Ok((app.handle.submit(op).await, appends)),
+                // The runtime would otherwise switch to the replica task, and start a sync, after every 128 lines.
+                Ok(op) => Ok((unconstrained(app.handle.submit(op)).await, appends)),
                 Err(why) => Err(why),
             });
         }

@@ -12,7 +12,12 @@ use super::outcome::{Outcome, Outcomes, import_outcomes};
 use super::parts;
 use super::progress::Progress;
 
-/// Limits for one batch of writes: their number, and their bytes excluding the last one.
+/// The errors of the line protocol after which a request may have taken effect: a timeout, and a crash.
+const INDEFINITE_CODES: [u64; 2] = [0, 13];
+
+/// The lines of one batch. A node commits them together, so their number decides how often it syncs its disk.
+const BATCH_LINES: usize = 2_000;
+/// Limits for one batch of writes: the entries of its collections, and its bytes, both excluding the last line.
 pub(super) const BATCH_SIZE: usize = 1_000;
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 
@@ -21,19 +26,19 @@ pub(super) const BATCH_BYTES: usize = 256 << 10;
 struct Batch {
     lines: String,
     numbers: Vec<usize>,
-    /// The number of strings, fields and members.
-    weight: usize,
+    /// The number of fields and members.
+    entries: usize,
 }
 
 impl Batch {
     fn push(&mut self, number: usize, line: &Value) {
         self.lines += &format!("{line}\n");
         self.numbers.push(number);
-        self.weight += line["entries"].as_array().map_or(1, Vec::len);
+        self.entries += line["entries"].as_array().map_or(0, Vec::len);
     }
 
     fn is_full(&self) -> bool {
-        self.weight >= BATCH_SIZE || self.lines.len() > BATCH_BYTES
+        self.numbers.len() >= BATCH_LINES || self.entries >= BATCH_SIZE || self.lines.len() > BATCH_BYTES
     }
 }
 
@@ -134,7 +139,10 @@ impl<'a> Writer<'a> {
             return (Outcome::NotWritten(why.clone()), String::new());
         }
         match self.node.change(Method::POST, path, lines).await {
-            Ok(replies) => (Outcome::Unknown("the node did not answer in time".into()), replies),
+            Ok(replies) => {
+                let why = "no reply has come, because the node is overloaded, or --node leads to several nodes";
+                (Outcome::Unknown(why.into()), replies)
+            }
             Err(failure) => (self.stop(failure), String::new()),
         }
     }
@@ -148,10 +156,13 @@ impl<'a> Writer<'a> {
 
 fn read_reply(line: &str) -> Option<(usize, Outcome)> {
     let body = &serde_json::from_str::<Value>(line).ok()?["body"];
-    let outcome = if body["type"] == "error" {
-        Outcome::NotWritten(body["text"].as_str().unwrap_or("rejected").into())
-    } else {
+    let why = || body["text"].as_str().unwrap_or("rejected").into();
+    let outcome = if body["type"] != "error" {
         Outcome::Written
+    } else if INDEFINITE_CODES.iter().any(|code| body["code"] == *code) {
+        Outcome::Unknown(why())
+    } else {
+        Outcome::NotWritten(why())
     };
     Some((body["in_reply_to"].as_u64()?.try_into().ok()?, outcome))
 }
