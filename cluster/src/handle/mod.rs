@@ -33,8 +33,6 @@ use crate::transport::Stream;
 pub use copies::Required;
 #[cfg(feature = "http")]
 pub(crate) use lines::is_data_request;
-#[cfg(feature = "http")]
-pub(crate) use pipeline::PIPELINE_DEPTH;
 
 /// How long a client waits for the replica task. The core drops a reply line that has waited 4 s for the disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

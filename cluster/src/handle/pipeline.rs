@@ -14,7 +14,7 @@ use super::lines::queue_of;
 use crate::replica::Queue;
 
 /// Requests of one client that may be in flight at once.
-pub(crate) const PIPELINE_DEPTH: usize = 64;
+const PIPELINE_DEPTH: usize = 64;
 /// Their replies may take one part in this many of the clients' free memory. The allocator keeps what they have used,
 /// and that reduces the pool for later requests.
 const REPLY_PARTS: usize = 16;
