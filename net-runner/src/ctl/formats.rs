@@ -1,10 +1,12 @@
 //! Parses and verifies the files that `ctl import` reads: its own exports, and those of Consul and etcd.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::iter;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use encoding_rs::{DecoderResult, Encoding};
+use rumormill_cluster::runner::text::NOT_TEXT;
 use rumormill_core::id::json_len;
 use rumormill_core::storage::TEXT_BYTES_MAX;
 use serde_json::{Map, Value};
@@ -20,6 +22,9 @@ pub(super) const LINE_COUNT: &str = "export_lines";
 pub(super) const EXPIRES_AT: &str = "expires_at_ms";
 /// The part of a counter's total that expires.
 pub(super) const EXPIRING: &str = "expiring_value";
+
+/// The bytes that are decoded at a time.
+const CHUNK_BYTES: usize = 16 << 10;
 
 /// One thing to restore. The unnamed set and the unnamed counter have no name.
 #[derive(Debug, PartialEq, Eq)]
@@ -130,7 +135,7 @@ impl Backup {
 /// Recognizes the export of another product, and locates its pairs.
 fn find_pairs(input: &Spool, verifies: bool) -> Result<Option<(Product, List)>, String> {
     let mut scanner = Scanner::new(input, 0);
-    match scanner.peek_after_mark() {
+    match scanner.peek() {
         Ok(None) => Err("the input is empty, so it is not an export".into()),
         Ok(Some(b'[')) => match scanner.list().and_then(|pairs| scanner.next_line().map(|_| pairs)) {
             Ok(pairs) => Ok(Some((Product::Consul, pairs))),
@@ -152,12 +157,12 @@ fn find_pairs(input: &Spool, verifies: bool) -> Result<Option<(Product, List)>, 
     }
 }
 
-/// Converts UTF-16 to UTF-8, and names the binary formats that are mistaken for an export.
+/// Returns the input as UTF-8 without a byte order mark, and names the binary formats that are mistaken for an export.
 fn decode(input: Spool) -> Result<Spool, String> {
     let failed = |error| format!("standard input: {error}");
     let mut start = Vec::new();
     input.reader(0).take(8).read_to_end(&mut start).map_err(failed)?;
-    let unit: fn([u8; 2]) -> u16 = match start[..] {
+    match start[..] {
         [b'R', b'E', b'D', b'I', b'S', ..]
         | [b'V', b'A', b'L', b'K', b'E', b'Y', ..]
         | [b'*', b'1'..=b'9', b'\r', b'\n', b'$', ..] => {
@@ -172,29 +177,32 @@ fn decode(input: Spool) -> Result<Spool, String> {
                         than a snapshot"
                 .into());
         }
-        [0xff, 0xfe, ..] | [b'{' | b'[', 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, b'{' | b'[', ..] => u16::from_be_bytes,
-        _ => return Ok(input),
-    };
-
-    let mut reader = BufReader::new(input.reader(0));
-    let mut output = Spool::default();
-    let mut is_complete = true;
-    let units = iter::from_fn(|| {
-        if reader.fill_buf().is_ok_and(<[u8]>::is_empty) {
-            return None;
-        }
-        let mut pair = [0; 2];
-        is_complete = reader.read_exact(&mut pair).is_ok();
-        is_complete.then(|| unit(pair))
-    });
-
-    let invalid = "the input is truncated or invalid UTF-16";
-    for char in char::decode_utf16(units) {
-        let char = char.map_err(|_| invalid)?;
-        output.write_all(char.encode_utf8(&mut [0; 4]).as_bytes()).map_err(failed)?;
+        _ => {}
     }
-    if is_complete { Ok(output) } else { Err(invalid.into()) }
+
+    // The scanner checks that unmarked input is UTF-8, so the usual file needs no copy.
+    let Some((encoding, _)) = Encoding::for_bom(&start) else {
+        return if start.contains(&0) { Err(NOT_TEXT.into()) } else { Ok(input) };
+    };
+    let mut decoder = encoding.new_decoder_with_bom_removal();
+    let mut reader = input.reader(0);
+    let mut output = Spool::default();
+    let mut chunk = [0; CHUNK_BYTES];
+    loop {
+        let len = reader.read(&mut chunk).map_err(failed)?;
+        let is_last = len == 0;
+
+        let mut text = String::with_capacity(decoder.max_utf8_buffer_length_without_replacement(len).unwrap_or(0));
+        let (result, _) = decoder.decode_to_string_without_replacement(&chunk[..len], &mut text, is_last);
+        if result != DecoderResult::InputEmpty {
+            return Err(format!("the input is truncated or invalid {}", encoding.name()));
+        }
+
+        output.write_all(text.as_bytes()).map_err(failed)?;
+        if is_last {
+            return Ok(output);
+        }
+    }
 }
 
 /// The markers of all exports in a file. They are summed, so that exports can be concatenated or sorted.
@@ -253,8 +261,7 @@ fn lines(
             has_more = false;
             number += 1;
             let mut read = || -> Result<_, scanner::Error> {
-                // Concatenated files can each have a byte order mark.
-                let is_blank = scanner.peek_after_mark()?.is_none();
+                let is_blank = scanner.peek()?.is_none();
                 let object = if is_blank { None } else { Some(scanner.object()?) };
                 has_more = scanner.next_line()?;
                 Ok(object)
@@ -458,14 +465,21 @@ mod tests {
     }
 
     #[test]
-    fn utf_16_is_read_in_both_byte_orders_with_or_without_a_mark() {
+    fn a_byte_order_mark_selects_the_encoding() {
         let expected = parse(EXPORT.as_bytes()).unwrap().entries;
-        for text in [EXPORT.to_owned(), format!("\u{feff}{}\r\n", EXPORT.replace('\n', "\r\n"))] {
-            for order in [u16::to_le_bytes, u16::to_be_bytes] {
-                let bytes: Vec<_> = text.encode_utf16().flat_map(order).collect();
-                assert_eq!(parse(&bytes).unwrap().entries, expected);
-                assert!(parse(&bytes[..bytes.len() - 1]).unwrap_err().contains("UTF-16"));
-            }
+        // The blank lines make the input longer than a chunk.
+        let text = format!("\u{feff}{}{}\r\n", "\n".repeat(CHUNK_BYTES), EXPORT.replace('\n', "\r\n"));
+        let expected: Vec<_> = expected.into_iter().map(|(number, entry)| (CHUNK_BYTES + number, entry)).collect();
+        assert_eq!(parse(text.as_bytes()).unwrap().entries, expected);
+
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes: Vec<_> = text.encode_utf16().flat_map(order).collect();
+            assert_eq!(parse(&bytes).unwrap().entries, expected);
+
+            let truncated = &bytes[..bytes.len() - 1];
+            assert!(parse(truncated).unwrap_err().contains("invalid UTF-16"));
+            let unmarked = &bytes[2..];
+            assert_eq!(parse(unmarked).unwrap_err(), NOT_TEXT);
         }
     }
 

@@ -12,7 +12,6 @@ use super::spool::{Reader, Spool};
 
 /// The size limit of an item, and of an object without its lists. It is above what a node accepts.
 const PART_BYTES: usize = 48 << 20;
-const BYTE_ORDER_MARK: [u8; 3] = [0xef, 0xbb, 0xbf];
 
 #[derive(Debug)]
 pub(super) enum Error {
@@ -124,16 +123,6 @@ impl<'a> Scanner<'a> {
                 next => return Ok(next),
             }
         }
-    }
-
-    /// Like [`Scanner::peek`], and also skips byte order marks.
-    pub(super) fn peek_after_mark(&mut self) -> Result<Option<u8>, Error> {
-        while self.peek()? == Some(BYTE_ORDER_MARK[0]) {
-            for byte in BYTE_ORDER_MARK {
-                self.expect(byte)?;
-            }
-        }
-        self.peek()
     }
 
     fn expect(&mut self, byte: u8) -> Result<(), Error> {
