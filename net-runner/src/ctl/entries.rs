@@ -7,9 +7,10 @@ use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 use serde_json::Value;
 
-use super::call::{Node, found};
+use super::call::Node;
 use super::failure::Failure;
 use super::options::{Database, Selector, ttl_parameter};
+use super::response::found;
 use super::show::{plain, render_unless_json};
 use super::{many, typed};
 

@@ -8,7 +8,6 @@ use std::process;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hyper::Method;
-use serde_json::Value;
 use tokio::time::sleep;
 
 use super::call::{Node, POLL_INTERVAL};
@@ -22,8 +21,9 @@ const PREFIX: &str = "rumormill-import-lock/";
 const CLAIM_TTL_S: u64 = 60;
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(CLAIM_TTL_S + 30);
 
-pub(super) fn is_claim(key: &Value) -> bool {
-    key.as_str().is_some_and(|key| key.starts_with(PREFIX))
+/// Whether a line of a backup is a claim.
+pub(super) fn is_claim(line: &[u8]) -> bool {
+    line.strip_prefix(br#"{"key":""#).is_some_and(|key| key.starts_with(PREFIX.as_bytes()))
 }
 
 pub(super) struct Lock<'a> {

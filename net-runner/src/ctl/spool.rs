@@ -1,13 +1,11 @@
 //! Bytes that are read more than once and may not fit in memory.
 
-use std::fs::{self, File, OpenOptions};
+use std::env;
+use std::fs::File;
 use std::io::{self, Read, Seek as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt as _;
 use std::sync::Once;
-use std::time::{SystemTime, UNIX_EPOCH};
-use std::{env, process};
 
 use super::progress::warn;
 
@@ -28,17 +26,9 @@ pub(super) struct Spool {
 
 /// Creates a file that has no name, and that only this user can read.
 fn temporary_file() -> io::Result<File> {
-    let create = |directory: &Path| {
-        let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-        let path = directory.join(format!(".rumormill-ctl-{}-{nanos}", process::id()));
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        fs::remove_file(path)?;
-        Ok(file)
-    };
-
     // In the node's container, only the data directory is writable.
-    let data_dir = env::var_os("RUMORMILL_DATA_DIR").filter(|path| !path.is_empty()).map(PathBuf::from);
-    create(&env::temp_dir()).or_else(|error| data_dir.map_or(Err(error), |path| create(&path)))
+    let data_dir = env::var_os("RUMORMILL_DATA_DIR").filter(|path| !path.is_empty() && path != "off");
+    tempfile::tempfile().or_else(|error| data_dir.map_or(Err(error), tempfile::tempfile_in))
 }
 
 impl Spool {
@@ -55,6 +45,10 @@ impl Spool {
         let mut spool = Self::default();
         io::copy(&mut file, &mut spool)?;
         Ok(spool)
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.file_bytes + self.tail.len() as u64
     }
 
     /// Reads from a position to the end.

@@ -7,9 +7,10 @@ use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::call::{Node, found};
+use super::call::Node;
 use super::failure::Failure;
 use super::many;
+use super::response::found;
 use super::show::{cell, field, plain, row};
 
 /// Whether a value has to be sent as it is, because a JSON string cannot carry it, or only at several times its size.

@@ -3,6 +3,8 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Seek as _, Write as _};
 use std::process::{Child, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::thread;
 
 use serde_json::{Value, json};
 
@@ -63,6 +65,58 @@ fn a_backup_restores_edge_cases_and_rejects_truncation() {
     assert!(ctl(&other, &["export"]).starts_with(head));
     assert_eq!(ctl(&other, &["sets", "remove", "", "--all"]), "ok\n");
     assert_eq!(other.json("/sets")["count"], 0);
+}
+
+#[test]
+fn an_export_during_transactions_is_a_state_that_the_node_had() {
+    const ACCOUNTS: usize = 3_000;
+    let node = Node::with_redis("n1", &[]);
+    let mut client = node.resp();
+    client.pipeline((0..ACCOUNTS).flat_map(|at| {
+        [format!("SET account:{at} 100"), format!("SET session:{at}:0 ada"), format!("HSET ledger {at} 100")]
+    }));
+
+    // Each transaction moves money between keys and within a large hash, and renames a session.
+    let transactions = AtomicUsize::new(0);
+    let is_done = AtomicBool::new(false);
+    let write = || {
+        while !is_done.load(SeqCst) {
+            let number = transactions.fetch_add(1, SeqCst);
+            let (from, round) = (number % ACCOUNTS, number / ACCOUNTS);
+            let to = ACCOUNTS - 1 - from;
+            let replies = client.pipeline([
+                "MULTI".into(),
+                format!("DECRBY account:{from} 7"),
+                format!("INCRBY account:{to} 7"),
+                format!("HINCRBY ledger {from} -7"),
+                format!("HINCRBY ledger {to} 7"),
+                format!("RENAME session:{from}:{round} session:{from}:{}", round + 1),
+                "EXEC".into(),
+            ]);
+            assert!(replies.last().unwrap().ends_with("+OK]"), "{replies:?}");
+        }
+    };
+    let backups = thread::scope(|scope| {
+        scope.spawn(write);
+        until("the writer runs", || transactions.load(SeqCst) > 1);
+        let backups = [(); 3].map(|()| ctl(&node, &["export"]));
+        is_done.store(true, SeqCst);
+        backups
+    });
+
+    let amount =
+        |entry: &Value| entry["value"].as_i64().unwrap_or_else(|| entry["value"].as_str().unwrap().parse().unwrap());
+    for backup in backups {
+        let lines: Vec<Value> = backup.lines().map(|line| line.parse().expect(line)).collect();
+        let keys =
+            |prefix| lines.iter().filter(move |line| line["key"].as_str().is_some_and(|key| key.starts_with(prefix)));
+        let ledger = lines.iter().find(|line| line["name"] == "ledger").unwrap()["entries"].as_array().unwrap();
+
+        assert_eq!(keys("session:").count(), ACCOUNTS);
+        assert_eq!(keys("account:").map(amount).sum::<i64>(), 100 * ACCOUNTS as i64);
+        // Both are in the order of the accounts' numbers as text.
+        assert!(keys("account:").map(amount).eq(ledger.iter().map(amount)));
+    }
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod memory;
 mod migration;
 mod named;
 mod operations;
+mod proxies;
 mod redis_clients;
 mod redis_limits;
 mod requests;

@@ -38,13 +38,13 @@ fn every_type_survives_an_import_into_a_node_with_a_disk_and_an_export() {
         json!({"type": "string", "db": 0, "name": "binary", "value_base64": BASE64_STANDARD.encode(vec![0xff; 1 << 20])}),
         json!({"type": "string", "db": 0, "name": "long", "value": "x".repeat(1 << 20)}),
         json!({"type": "set", "db": 0, "name": "set", "entries": [{"value": "a"}, {"value_base64": "/w=="}]}),
-        json!({"type": "string", "db": 0, "name_base64": "/w==", "value": 5}),
         hash("wide", 2_100),
+        json!({"type": "string", "db": 0, "name_base64": "/w==", "value": 5}),
         json!({"type": "hash", "db": 15, "name": "set", "entries": [{"field_base64": "/w==", "value": ""}]}),
     ];
     let deadline_ms = 4_000_000_000_000_u64;
     let mut backup = expected.clone();
-    for expiring in [0, 1, 5] {
+    for expiring in [0, 1, 4] {
         backup[expiring]["expires_at_ms"] = deadline_ms.into();
     }
 
@@ -84,8 +84,6 @@ fn long_names_at_the_end_of_a_page_do_not_break_an_export() {
         assert_eq!(node.json(&next)["entries"].as_array().unwrap().len(), 1);
     }
 
-    // An export lists a large hash after the other keys of its page.
-    backup.rotate_left(1);
     assert!(exported(&node).0 == backup);
 }
 
@@ -144,7 +142,7 @@ fn sorted_sets_are_imported_listed_watched_and_exported() {
     let large = (0..2_100).map(|at| json!({"value": format!("{at:04}"), "score": f64::from(at) * 1.1e-9 + 0.1}));
     let small =
         json!([{"value": "a", "score": 2}, {"value": "b", "score": "-inf"}, {"value_base64": "/w==", "score": 1e300}]);
-    let backup = [sorted("small", small.clone()), sorted("large", large.collect())];
+    let backup = [sorted("large", large.collect()), sorted("small", small.clone())];
 
     assert_eq!(ctl_with(&node, &["import"], &lines(&backup)), "ok: 2 lines\n");
     assert!(exported(&node).0 == backup);
