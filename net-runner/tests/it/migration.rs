@@ -180,21 +180,107 @@ fn paged_set(member: fn(usize) -> Option<String>) -> String {
 }
 
 #[test]
-fn a_large_collection_is_replaced_only_by_a_complete_and_consistent_copy() {
+fn a_large_collection_is_replaced_only_by_a_complete_copy_and_must_not_change() {
     let target = Node::with_redis("n1", &[]);
 
-    // The member changes after the first page, so only later readings agree.
-    let renamed = paged_set(|page| Some(if page == 0 { "old" } else { "new" }.into()));
-    assert_eq!(import(&target, &renamed, &[]), (0, "ok: 1 keys\n".into()));
+    let stable = paged_set(|_| Some("new".into()));
+    assert_eq!(import(&target, &stable, &[]), (0, "ok: 1 keys\n".into()));
 
-    // The source disconnects after its first page, which leaves the previous copy.
-    let dying = paged_set(|page| (page == 0).then(|| "lost".into()));
+    // The first reading takes two pages. The source disconnects within the second, which leaves the previous copy.
+    let dying = paged_set(|page| (page < 3).then(|| "lost".into()));
     assert_eq!(import(&target, &dying, &[]).0, 3);
     target.resp().expect(&[("SCARD set", ":2"), ("SMISMEMBER set new0 new1", "[:1 :1]")]);
 
-    // No two readings agree.
     let (code, text) = import(&target, &paged_set(|page| Some(page.to_string())), &[]);
-    assert!(code == 0 && text.contains(r#"warning: "set" in database 0 is being written"#), "{text}");
+    assert!(code == 3 && text.contains(r#""set" in database 0 has changed"#), "{text}");
+}
+
+/// A string in a scripted source.
+#[derive(Clone, Copy, Debug)]
+struct Stored {
+    name: &'static str,
+    value: &'static str,
+    ttl_ms: i64,
+}
+
+/// A source that has the first keys until `ctl` has read them, and then the others.
+fn changing(first: Vec<Stored>, second: Vec<Stored>) -> String {
+    let mut readings = 0;
+    scripted(move |words| {
+        // The scans that test the connection ask for one key.
+        if matches!(words, ["SCAN", .., "1000"]) {
+            readings += 1;
+        }
+        let keys = if readings <= 1 { &first } else { &second };
+        let find = |name: &str| keys.iter().find(|key| key.name == name);
+
+        Some(match words {
+            ["SCAN", ..] => page("0", &keys.iter().map(|key| key.name).collect::<Vec<_>>()),
+            ["TYPE", _] => "+string".into(),
+            ["GET", name] => format!("+{}", find(name)?.value),
+            ["PTTL", name] => format!(":{}", find(name)?.ttl_ms),
+            _ => "-ERR no".into(),
+        })
+    })
+}
+
+#[test]
+fn a_source_that_is_written_during_the_copy_fails_it_unless_that_is_accepted() {
+    let target = Node::with_redis("n1", &[]);
+    let a = Stored { name: "a", value: "1", ttl_ms: -1 };
+    let b = Stored { name: "b", ..a };
+    let expiring = |ttl_ms| Stored { ttl_ms, ..a };
+
+    for (first, second, changed) in [
+        (vec![a, b], vec![a, Stored { value: "2", ..b }], "b"),
+        (vec![a, b], vec![b], "a"),
+        (vec![a, b], vec![a], "b"),
+        (vec![b], vec![a, b], "a"),
+        (vec![a], vec![a, b], "b"),
+        (vec![a], vec![expiring(5_000_000)], "a"),
+        (vec![expiring(5_000_000)], vec![expiring(9_000_000)], "a"),
+        (vec![expiring(5_000_000)], vec![], "a"),
+    ] {
+        let (code, text) = import(&target, &changing(first.clone(), second.clone()), &[]);
+        let names_key = text.contains(&format!("\"{changed}\" in database 0 has changed"));
+        assert!(code == 3 && names_key && text.contains("Stop its writers"), "{first:?} {second:?}: {text}");
+
+        let accepted = target.ctl_output(&["import", "--no-verify", "--from", &changing(first, second)]);
+        assert!(accepted.status.success(), "{accepted:?}");
+    }
+
+    // Neither expiry, nor a scan that repeats keys or changes their order, is a write.
+    for (first, second) in [(vec![expiring(1), b], vec![b]), (vec![a, b, a], vec![b, a])] {
+        let (code, text) = import(&target, &changing(first, second), &[]);
+        assert_eq!(code, 0, "{text}");
+    }
+}
+
+#[test]
+fn a_source_that_counts_writes_fails_the_copy_before_it_starts_or_after_an_undone_change() {
+    let target = Node::with_redis("n1", &[]);
+    // The counts are those before, between and after the readings. A save lowers the count.
+    for (counts, code, part, copied) in [
+        ([5, 6, 6], 3, "Nothing was changed. Stop its writers", ":0"),
+        ([5, 5, 7], 3, "a key has changed", ":1"),
+        ([5, 0, 0], 0, "ok: 1 keys", ":1"),
+    ] {
+        let mut counts = counts.into_iter();
+        let url = scripted(move |words| {
+            Some(match words {
+                ["INFO", "persistence"] => format!("+rdb_changes_since_last_save:{}", counts.next()?),
+                ["SCAN", ..] => page("0", &["key"]),
+                ["TYPE" | "GET", _] => "+string".into(),
+                ["PTTL", _] => ":-1".into(),
+                _ => "-ERR no".into(),
+            })
+        });
+
+        let (found, text) = import(&target, &url, &[]);
+
+        assert!(found == code && text.contains(part), "{found} {text}");
+        target.resp().expect(&[("DEL key", copied)]);
+    }
 }
 
 /// A line for `/import/key` with one field of a hash.
@@ -345,10 +431,13 @@ fn a_late_reply_or_a_suspended_target_does_not_lengthen_a_ttl() {
     let check = |delayed: Delayed| {
         let target = Arc::new(Node::with_redis("n1", &[]));
         let node = Arc::downgrade(&target);
+        let mut readings = 0;
         let url = scripted(move |words| {
+            readings += usize::from(words[0] == "PTTL");
             Some(match words {
                 ["SCAN", ..] => page("0", &["key"]),
                 ["TYPE" | "GET", _] => "+string".into(),
+                ["PTTL", _] if readings == 1 => ":5000000".into(),
                 ["PTTL", _] => {
                     let node = node.upgrade()?;
                     node.signal(Signal::STOP);
@@ -365,7 +454,8 @@ fn a_late_reply_or_a_suspended_target_does_not_lengthen_a_ttl() {
             })
         });
 
-        assert_eq!(import(&target, &url, &[]).0, 0);
+        // The scripted TTL does not run down, which on a slow machine would look like a renewal.
+        assert!(target.ctl_output(&["import", "--no-verify", "--from", &url]).status.success());
 
         // A slow machine only lowers the TTL.
         let ttl_ms: u64 = target.resp().ask("PTTL key")[1..].parse().unwrap();

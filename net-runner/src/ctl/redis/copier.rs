@@ -3,9 +3,10 @@
 //! A page of `SCAN` takes two pipelines: one for the types and sizes, and one for the values and TTLs. The sizes limit the
 //! replies that the source has to buffer. A collection that does not fit one line is then read page by page into a
 //! temporary file, and written only when it is complete.
+//!
+//! The source is read twice in the same way. The first reading writes nothing, and the second is compared with it.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
@@ -13,8 +14,9 @@ use rumormill_cluster::runner::redis::{DATABASES, NAME_BYTES_MAX};
 use tokio::sync::mpsc;
 
 use super::connection::{Connection, Refusal, Reply, integer};
+use super::fingerprints::{Deadline, Fingerprints, Reading, checksum};
 use super::line::{Key, Kind, Line};
-use super::source::Database;
+use super::source::{Database, write_count};
 use super::target::{Batch, Target};
 use crate::ctl::batch::{BATCH_BYTES, BATCH_SIZE};
 use crate::ctl::outcome::Outcome;
@@ -33,24 +35,27 @@ const DEFAULT_KEY_BYTES: usize = 32 << 10;
 /// The longest TTL that a node accepts, about 136 years.
 const TTL_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
-/// A large collection is read until two passes agree, but at most this often.
-const PASSES_MAX: usize = 3;
+/// What the error about a source that changes ends with.
+const STOP_WRITERS: &str = "Stop its writers and import again, or pass --no-verify to accept such a copy";
 
-/// One pass over a large collection.
+/// The pages of a large collection.
 #[derive(Default)]
 struct Pass {
     lines: Spool,
     entries: usize,
-    /// A hash of the entries that does not depend on their order.
     checksum: u64,
-    deadline: Option<Instant>,
+    deadline: Option<Deadline>,
 }
 
-/// What a scan of the keys is for.
-#[derive(Clone, Copy)]
-enum Purpose {
-    CountUnsupported,
-    Copy,
+/// What shows that the source has changed during the copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    Nothing,
+    /// A key that differs between the readings.
+    Keys,
+    /// Also the source's count of writes, which covers all databases. It reveals a change that was undone, and most
+    /// writers before anything is copied.
+    KeysAndWriteCount,
 }
 
 /// The cursor at which a scan starts, and with which it ends.
@@ -72,10 +77,13 @@ fn page(reply: Reply) -> Result<Page, Refusal> {
 }
 
 /// Interprets the reply to `PTTL`. The TTL counts from the request, because the reply may have waited in a buffer.
-fn deadline(reply: Reply, requested_at: Instant) -> Result<Option<Instant>, Outcome> {
+fn deadline(reply: Reply, requested_at: Instant) -> Result<Option<Deadline>, Outcome> {
     match integer(&reply?.concat()).ok_or(Refusal::Error("an invalid TTL".into()))? {
         -1 => Ok(None),
-        ms @ 1.. => Ok(Some(requested_at + Duration::from_millis(ms.unsigned_abs()).min(TTL_MAX))),
+        ms @ 1.. => {
+            let earliest = requested_at + Duration::from_millis(ms.unsigned_abs()).min(TTL_MAX);
+            Ok(Some(Deadline { earliest, uncertainty: requested_at.elapsed() }))
+        }
         _ => Err(Outcome::Expired),
     }
 }
@@ -103,6 +111,8 @@ pub(super) struct Copier<'a> {
     has_field_ttls: bool,
     /// The number of keys of each kind that a node cannot store.
     unsupported: BTreeMap<&'static str, u64>,
+    reading: Reading,
+    fingerprints: Fingerprints,
 }
 
 impl<'a> Copier<'a> {
@@ -114,12 +124,63 @@ impl<'a> Copier<'a> {
             batch: Batch::default(),
             has_field_ttls: false,
             unsupported: BTreeMap::new(),
+            reading: Reading::First,
+            fingerprints: Fingerprints::new(),
         }
     }
 
-    /// Copies the databases, and then closes the channel.
-    pub(super) async fn run(mut self, databases: &[Database]) {
-        self.scan_databases(databases, Purpose::CountUnsupported).await;
+    /// Copies the databases, and then closes the channel. The target's report has all other errors.
+    ///
+    /// # Errors
+    /// The source has changed.
+    pub(super) async fn run(mut self, databases: &[Database], check: Check) -> Result<(), String> {
+        let first_count = self.count_writes(check).await;
+        self.scan_databases(databases).await;
+
+        // A save lowers the count, so only an increase proves a write.
+        let has_grown = |earlier: Option<u64>, later: Option<u64>| earlier.is_some() && later > earlier;
+        let second_count = self.count_writes(check).await;
+        if has_grown(first_count, second_count) {
+            return Err(format!(
+                "the source is being written, so a copy would mix its states. Nothing was changed. {STOP_WRITERS}"
+            ));
+        }
+        self.warn_of_unsupported_keys();
+
+        self.reading = Reading::Copy;
+        self.scan_databases(databases).await;
+        self.flush().await;
+        if check == Check::Nothing || self.target.has_failed() {
+            return Ok(());
+        }
+
+        let last_count = self.count_writes(check).await;
+        let changed = self.fingerprints.find_change().map_err(|error| format!("cannot verify the copy: {error}"))?;
+        let Some(changed) = changed.or_else(|| has_grown(second_count, last_count).then(|| "a key".into())) else {
+            return Ok(());
+        };
+        Err(format!(
+            "{changed} has changed during the copy, so the node has a state that the source never had, and may keep \
+             keys that the source has deleted. {STOP_WRITERS}"
+        ))
+    }
+
+    async fn count_writes(&mut self, check: Check) -> Option<u64> {
+        // After a failure, the connection may have unread replies.
+        if check != Check::KeysAndWriteCount || self.target.has_failed() {
+            return None;
+        }
+        write_count(&mut self.connection).await
+    }
+
+    /// Reports what has become of a key. The copy meets every problem of the first reading again.
+    fn record(&self, key: &Key, outcome: Outcome) {
+        if self.reading == Reading::Copy {
+            self.target.record(key, outcome);
+        }
+    }
+
+    fn warn_of_unsupported_keys(&self) {
         if !self.unsupported.is_empty() {
             let counts: Vec<_> = self.unsupported.iter().map(|(kind, count)| format!("{kind}: {count}")).collect();
             self.target.report.borrow_mut().warn(&format!(
@@ -127,18 +188,15 @@ impl<'a> Copier<'a> {
                 counts.join(", ")
             ));
         }
-
-        self.scan_databases(databases, Purpose::Copy).await;
-        self.flush().await;
     }
 
-    async fn scan_databases(&mut self, databases: &[Database], purpose: Purpose) {
+    async fn scan_databases(&mut self, databases: &[Database]) {
         for database in databases {
             if self.target.has_failed() {
                 return;
             }
 
-            let why = match self.scan_database(database, purpose).await {
+            let why = match self.scan_database(database).await {
                 Ok(Ok(())) => continue,
                 Ok(Err(refusal)) => refusal.to_string(),
                 Err(error) => error.to_string(),
@@ -147,7 +205,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    async fn scan_database(&mut self, database: &Database, purpose: Purpose) -> io::Result<Result<(), Refusal>> {
+    async fn scan_database(&mut self, database: &Database) -> io::Result<Result<(), Refusal>> {
         if let Err(refusal) = self.connection.select(database.number).await? {
             return Ok(Err(refusal));
         }
@@ -159,9 +217,9 @@ impl<'a> Copier<'a> {
                 Ok(page) => page,
                 Err(refusal) => return Ok(Err(refusal)),
             };
-            match purpose {
-                Purpose::CountUnsupported => self.count_unsupported(&page.strings).await?,
-                Purpose::Copy => self.copy_keys(database, page.strings).await?,
+            self.copy_keys(database, page.strings).await?;
+            if self.reading == Reading::First {
+                self.target.report.borrow_mut().show(", reading them for comparison");
             }
 
             cursor = page.cursor;
@@ -183,24 +241,14 @@ impl<'a> Copier<'a> {
         }
     }
 
-    async fn count_unsupported(&mut self, names: &[Vec<u8>]) -> io::Result<()> {
-        for name in names {
-            self.connection.queue(&[b"TYPE", name]);
-        }
-
-        for _ in names {
-            // The copy reports refusals.
-            let Ok(kind) = self.connection.reply().await? else { continue };
-            let kind = match &kind.concat()[..] {
-                b"list" => "lists",
-                b"stream" => "streams",
-                kind if kind == b"none" || Kind::of(kind).is_some() => continue,
-                _ => "module types",
-            };
-            *self.unsupported.entry(kind).or_default() += 1;
-        }
-        self.target.report.borrow_mut().show(", checking their types");
-        Ok(())
+    fn count_if_unsupported(&mut self, kind: &[u8]) {
+        let kind = match kind {
+            b"list" => "lists",
+            b"stream" => "streams",
+            kind if kind == b"none" || Kind::of(kind).is_some() => return,
+            _ => "module types",
+        };
+        *self.unsupported.entry(kind).or_default() += 1;
     }
 
     async fn copy_keys(&mut self, database: &Database, names: Vec<Vec<u8>>) -> io::Result<()> {
@@ -226,12 +274,9 @@ impl<'a> Copier<'a> {
             if self.target.has_failed() {
                 break;
             }
-            match self.copy_large(&key, kind).await {
-                Ok(outcome) => self.target.record(&key, outcome),
-                Err(error) => {
-                    self.target.record(&key, Outcome::NotWritten(error.to_string()));
-                    return Err(error);
-                }
+            if let Err(error) = self.copy_large(&key, kind).await {
+                self.record(&key, Outcome::NotWritten(error.to_string()));
+                return Err(error);
             }
         }
         Ok(())
@@ -248,6 +293,10 @@ impl<'a> Copier<'a> {
         for name in names {
             let kind = self.connection.reply().await?;
             let usage = self.connection.reply().await?;
+            if let Ok(kind) = &kind {
+                self.count_if_unsupported(&kind.concat());
+            }
+
             let bytes = usage.ok().and_then(|usage| integer(usage.first()?)?.try_into().ok());
             let kind = kind.map_err(Outcome::from).and_then(|kind| match &kind.concat()[..] {
                 b"none" => Err(Outcome::Expired),
@@ -264,7 +313,7 @@ impl<'a> Copier<'a> {
             let key = Key { database: database.number, name };
             match kind {
                 Ok(kind) => keys.push((key, kind, bytes.unwrap_or(DEFAULT_KEY_BYTES))),
-                Err(outcome) => self.target.record(&key, outcome),
+                Err(outcome) => self.record(&key, outcome),
             }
         }
         Ok(keys)
@@ -294,16 +343,20 @@ impl<'a> Copier<'a> {
 
             match (value, deadline(ttl, requested_at)) {
                 (Err(Refusal::TooLarge), _) if kind != Kind::String => large.push((key, kind)),
-                (Err(refusal), _) => self.target.record(&key, refusal.into()),
-                (_, Err(outcome)) => self.target.record(&key, outcome),
+                (Err(refusal), _) => self.record(&key, refusal.into()),
+                (_, Err(outcome)) => self.record(&key, outcome),
                 (Ok(page), _) if page.cursor != ZERO_CURSOR => large.push((key, kind)),
-                (Ok(page), _) if page.strings.is_empty() => self.target.record(&key, Outcome::Expired),
+                (Ok(page), _) if page.strings.is_empty() => self.record(&key, Outcome::Expired),
                 (Ok(Page { strings, .. }), Ok(deadline)) => {
                     let mut rest = &strings[..];
-                    let line = Line::take(&key, kind, &mut rest, deadline);
+                    let line = Line::take(&key, kind, &mut rest, deadline.map(|deadline| deadline.earliest));
                     if kind != Kind::String && (!rest.is_empty() || line.json.len() > BATCH_BYTES) {
                         large.push((key, kind));
-                    } else if kind == Kind::Hash && self.has_field_ttls {
+                        continue;
+                    }
+
+                    self.fingerprints.record(self.reading, &key, checksum(0, kind, &strings), deadline)?;
+                    if kind == Kind::Hash && self.has_field_ttls {
                         self.queue_field_ttls(&key, &strings);
                         unchecked.push((key, line));
                     } else {
@@ -318,17 +371,21 @@ impl<'a> Copier<'a> {
         for (key, line) in unchecked {
             match refuse_field_ttls(self.connection.reply().await?) {
                 Ok(()) => self.write(key, line).await,
-                Err(outcome) => self.target.record(&key, outcome),
+                Err(outcome) => self.record(&key, outcome),
             }
         }
         Ok(large)
     }
 
     async fn write(&mut self, key: Key, line: Line) {
+        if self.reading == Reading::First {
+            return;
+        }
+
         // Only one long line is in memory at a time, and the node's refusal of it affects no other key.
         if line.json.len() > BATCH_BYTES {
             let outcome = self.target.write_alone(line).await;
-            return self.target.record(&key, outcome);
+            return self.record(&key, outcome);
         }
 
         self.batch.push(key, line);
@@ -342,28 +399,22 @@ impl<'a> Copier<'a> {
         let _ = self.batches.send(std::mem::take(&mut self.batch)).await;
     }
 
-    /// Copies a collection that takes several lines. A scan is not a snapshot, so a second one has to confirm it.
-    async fn copy_large(&mut self, key: &Key, kind: Kind) -> io::Result<Outcome> {
-        let mut previous_checksum = None;
-        let mut passes = 0;
-        loop {
-            let pass = match self.read_pages(key, kind).await? {
-                Ok(pass) => pass,
-                Err(outcome) => return Ok(outcome),
-            };
-            passes += 1;
-
-            let is_confirmed = previous_checksum == Some(pass.checksum);
-            previous_checksum = Some(pass.checksum);
-            if !is_confirmed {
-                if passes < PASSES_MAX {
-                    continue;
-                }
-                let warning = format!("{key} is being written, so its copy may mix older and newer entries");
-                self.target.report.borrow_mut().warn(&warning);
+    /// Copies a collection that takes several lines.
+    async fn copy_large(&mut self, key: &Key, kind: Kind) -> io::Result<()> {
+        let pass = match self.read_pages(key, kind).await? {
+            Ok(pass) => pass,
+            Err(outcome) => {
+                self.record(key, outcome);
+                return Ok(());
             }
-            return Ok(self.target.write_parts(&pass.lines, pass.deadline).await);
+        };
+
+        self.fingerprints.record(self.reading, key, pass.checksum, pass.deadline)?;
+        if self.reading == Reading::Copy {
+            let outcome = self.target.write_parts(&pass.lines, pass.deadline.map(|deadline| deadline.earliest)).await;
+            self.record(key, outcome);
         }
+        Ok(())
     }
 
     async fn read_pages(&mut self, key: &Key, kind: Kind) -> io::Result<Result<Pass, Outcome>> {
@@ -392,8 +443,7 @@ impl<'a> Copier<'a> {
                 }
             }
 
-            let hash = |entry| BuildHasherDefault::<DefaultHasher>::new().hash_one(entry);
-            pass.checksum = strings.chunks(kind.columns().len()).map(hash).fold(pass.checksum, u64::wrapping_add);
+            pass.checksum = checksum(pass.checksum, kind, &strings);
             let mut rest = &strings[..];
             while rest.len() >= kind.columns().len() {
                 let line = Line::take(key, kind, &mut rest, None);

@@ -9,7 +9,7 @@ use crate::ctl::batch::{BATCH_BYTES, BATCH_SIZE};
 use crate::ctl::typed::is_binary;
 
 /// The types that a node stores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Kind {
     String,
     Hash,

@@ -80,6 +80,12 @@ async fn info(connection: &mut Connection, section: &str) -> io::Result<String> 
     Ok(String::from_utf8_lossy(&strings.concat()).into_owned())
 }
 
+/// The writes to all databases since the source last saved them, if it reports that.
+pub(super) async fn write_count(connection: &mut Connection) -> Option<u64> {
+    let persistence = info(connection, "persistence").await.ok()?;
+    persistence.lines().find_map(|line| line.strip_prefix("rdb_changes_since_last_save:")?.trim().parse().ok())
+}
+
 /// Warns if the source may have only a part of the data, and refuses a replica that has not received it.
 async fn check_role(connection: &mut Connection, at: &str, is_empty: bool) -> io::Result<Result<(), String>> {
     let cluster = info(connection, "cluster").await?;
