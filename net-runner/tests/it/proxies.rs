@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::thread;
 
+use rumormill_cluster::runner::http::export::{MEDIA_TYPE, Record};
+
 use crate::support::ctl::{ctl, ctl_with};
 use crate::support::{Node, binary, until};
 
@@ -125,6 +127,40 @@ fn an_export_fails_if_a_proxy_replaces_or_shortens_any_response() {
     for address in proxies {
         let done = ctl_at(address, &["export"], "");
         assert!(done.status.code() == Some(3) && done.stdout.is_empty(), "{done:?}");
+    }
+}
+
+#[test]
+fn an_export_that_the_node_aborts_starts_again_and_fails_in_the_end() {
+    let node = Node::start("n1", &[]);
+    let there = node.http;
+    assert_eq!(node.status("PUT", "/keys/a", "1"), 200);
+    let aborted = Record::Aborted("of the test");
+
+    for (ending, times, code, message) in [
+        (aborted, 2, 0, "starting again, because of the test"),
+        (aborted, 3, 3, "no consistent export is possible"),
+        (Record::End { was_caught_up: false }, 1, 3, "had not caught up"),
+    ] {
+        let exports = AtomicUsize::new(0);
+        let address = proxy(move |_, request| {
+            if !request.starts_with(b"GET /export") || exports.fetch_add(1, SeqCst) >= times {
+                return forward(there, request);
+            }
+            let mut response = response("200 OK", MEDIA_TYPE, "");
+            Record::Line(br#"{"key":"outdated","value":1}"#).append_to(b"id", &mut response);
+            ending.append_to(&[], &mut response);
+            response
+        });
+
+        let done = ctl_at(address, &["export"], "");
+
+        assert!(
+            done.status.code() == Some(code) && String::from_utf8_lossy(&done.stderr).contains(message),
+            "{done:?}"
+        );
+        let expected = if code == 0 { ctl(&node, &["export"]) } else { String::new() };
+        assert_eq!(String::from_utf8(done.stdout).unwrap(), expected);
     }
 }
 

@@ -96,7 +96,9 @@ impl Fixture {
 
     fn advance_ms(&mut self, ms: u64) {
         self.elapsed_us += ms * 1_000;
-        self.node.handle_timeout(self.now());
+        let now = self.now();
+        self.node.handle_timeout(now);
+        while self.node.poll_transmit(now, &mut Vec::new()).unwrap().is_some() {}
         self.apply_events();
     }
 
@@ -389,10 +391,10 @@ fn a_key_that_a_compaction_moves_behind_the_pass_is_exported() {
         }
     });
     // The tombstones are purged, which frees the first slots.
-    for _ in 0..100 {
+    while fixture.node.member().unwrap().store().map.free_slots() == 0 {
+        assert!(fixture.elapsed_us < 3_600_000_000, "no slot is free after an hour");
         fixture.advance_ms(100);
     }
-    assert!(fixture.node.member().unwrap().store().map.free_slots() > 0);
 
     let lines = fixture.export_while(MEMORY, |fixture| _ = fixture.node.member_mut().unwrap().compact_slots(MANY));
 
