@@ -41,6 +41,10 @@ const NAME_BYTES: usize = 128;
 /// Changes wait for the end of the pass, so that a busy key is read again only once. Beyond one part in this many of
 /// the memory, they are read during the pass.
 const BACKLOG_PARTS: usize = 4;
+/// Beyond one part in this many, the pass does not remember a collection after its last page, unless it has
+/// [`HUGE_ENTRIES`]. The memory then suffices for a store of any size, and the first change has it read whole again.
+const COLLECTION_PARTS: usize = 4;
+const HUGE_ENTRIES: usize = 16 * PAGE_ENTRIES;
 
 /// A name that has changed.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -251,10 +255,14 @@ impl Reader {
             return Some(collection.reading);
         }
 
-        self.collections.remove(key.as_str());
-        self.collection_bytes -= NAME_BYTES + key.as_str().len();
+        self.remove_collection(key);
         self.mark(Changed::of(&Subject::Key(key.clone())));
         None
+    }
+
+    fn remove_collection(&mut self, key: &Key<'_>) {
+        self.collections.remove(key.as_str());
+        self.collection_bytes -= NAME_BYTES + key.as_str().len();
     }
 
     pub(super) fn step(&mut self, member: &Member<Heap>, time: Time) -> Result<Chunk, Abort> {
@@ -426,16 +434,24 @@ impl Reader {
             step.emit_entry(&key_id, *reading, found.kind(), entry);
         }
         if cursor != 0 {
-            self.unread.push_front(Pages { cursor, ..pages });
+            return self.unread.push_front(Pages { cursor, ..pages });
+        }
+
+        // A collection that has changed may keep changing, and would then never be read to its end.
+        let is_expendable = pages.cause == Cause::Pass && found.len_at_most() < HUGE_ENTRIES;
+        if is_expendable && self.collection_bytes > self.max_bytes / COLLECTION_PARTS {
+            self.remove_collection(key);
         }
     }
 
-    /// Without a valid reading, the whole key is pending, or has been read since the entry changed.
     fn read_entry(&mut self, key: &Key<'_>, name: &[u8], step: &mut Step<'_>) {
         step.overhead += SLOT_WORK;
         let found = step.member.keys(step.time.now).get(key);
         let valid_reading = self.revalidate(key, found.as_ref());
-        let Some((found, reading)) = found.zip(valid_reading) else { return };
+        let Some((found, reading)) = found.zip(valid_reading) else {
+            // Only a reading of the whole key can show the change.
+            return self.mark(Changed::of(&Subject::Key(key.clone())));
+        };
 
         let key_id = line::key_id(key);
         match (found.field(name), str::from_utf8(name)) {

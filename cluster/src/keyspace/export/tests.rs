@@ -69,9 +69,12 @@ impl Received {
 
 impl Fixture {
     fn new() -> Self {
+        Self::with_capacity(1 << 16)
+    }
+
+    fn with_capacity(keys: usize) -> Self {
         let mut options = Options::new(Config { events: true, ..Config::default() });
-        options.limits =
-            Some(Limits { events: EVENTS, keys: 1 << 16, values: 256, store_text_bytes: MEMORY, ..Heap::LIMITS });
+        options.limits = Some(Limits { events: EVENTS, keys, values: 256, store_text_bytes: MEMORY, ..Heap::LIMITS });
         options.raw_events = true;
         options.large_entries = true;
         options.huge_values = true;
@@ -382,15 +385,42 @@ fn changes_are_read_during_the_pass_if_their_names_would_exceed_the_memory() {
 }
 
 #[test]
-fn a_key_that_a_compaction_moves_behind_the_pass_is_exported() {
+fn more_large_collections_than_the_memory_can_name_are_exported_with_their_changes() {
+    const COLLECTIONS: usize = 100;
+    // One export has memory for the names of fewer than 50 keys.
+    const LITTLE_MEMORY: usize = EXPORTS_MAX * 6_400;
     let mut fixture = Fixture::new();
+    let fields: Vec<_> = (0..130).map(|number| number.to_string()).collect();
+    let set_fields = |fixture: &mut Fixture, number: usize, fields: &[String], value: &[u8]| {
+        let name = number.to_string();
+        let pairs: Vec<_> = fields.iter().map(|field| (field.as_bytes(), value)).collect();
+        fixture.transact(|keys| _ = keys.set_fields(&Key::new(0, name.as_bytes()), pairs).unwrap());
+    };
+    for number in 0..COLLECTIONS {
+        set_fields(&mut fixture, number, &fields, b"old");
+    }
+
+    let mut numbers = (0..COLLECTIONS).step_by(7);
+    let lines = fixture.export_while(LITTLE_MEMORY, |fixture| {
+        if let Some(number) = numbers.next() {
+            set_fields(fixture, number, &fields[..2], b"new");
+        }
+    });
+
+    fixture.assert_is_current(&lines.unwrap());
+}
+
+#[test]
+fn a_key_that_a_compaction_moves_behind_the_pass_is_exported() {
+    // The store keeps tombstones in a share of its capacity, and purges the others.
+    const DELETED: usize = 1_200;
+    let mut fixture = Fixture::with_capacity(4_096);
     fixture.set_strings(2 * MANY, b"old");
     fixture.transact(|keys| {
-        for number in 0..100 {
+        for number in 0..DELETED {
             keys.delete(&Key::new(0, format!("key{number}").as_bytes()));
         }
     });
-    // The tombstones are purged, which frees the first slots.
     while fixture.node.member().unwrap().store().map.free_slots() == 0 {
         assert!(fixture.elapsed_us < 3_600_000_000, "no slot is free after an hour");
         fixture.advance_ms(100);
@@ -400,7 +430,7 @@ fn a_key_that_a_compaction_moves_behind_the_pass_is_exported() {
 
     assert!(fixture.node.member().unwrap().store().map.moved_keys() > 0);
     // One line is the unnamed counter.
-    assert_eq!(lines.unwrap().len(), 1 + 2 * MANY - 100);
+    assert_eq!(lines.unwrap().len(), 1 + 2 * MANY - DELETED);
 }
 
 #[test]
