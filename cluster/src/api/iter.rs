@@ -12,6 +12,8 @@ use crate::keyspace::Index;
 pub(super) type Next<T> = fn(&Index, &str, Bound<&str>) -> Option<(Arc<str>, Result<T, Error>)>;
 
 /// An iterator over entries in key order. It is not a snapshot: each entry is read when it is requested.
+///
+/// On a node that has started without data and has not caught up yet, the only item is [`Error::NotJoined`].
 pub struct Iter<T> {
     handle: Handle,
     collection: Arc<str>,
@@ -38,6 +40,10 @@ impl<T> Iterator for Iter<T> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let from = self.from.take()?;
+        if let Err(error) = self.handle.check_readable() {
+            return Some(Err(error));
+        }
+
         let (position, item) = (self.next)(self.handle.index(), &self.collection, from.as_ref().map(|key| &**key))?;
         let is_in_range = (Bound::Unbounded, self.to.as_ref()).contains(&position);
         if !is_in_range {

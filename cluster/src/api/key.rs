@@ -59,9 +59,19 @@ async fn read<T: Send + 'static>(
     key: &typed::Key<'static>,
     read: impl FnOnce(&Found<'_, '_, Heap>) -> T + Send + 'static,
 ) -> Result<Option<T>, Error> {
+    check_readable(handle).await?;
     let key = key.clone();
     let found = handle.read(move |member, now| member.keys(now).get(&key).map(|found| read(&found))).await;
     found.map_err(|_| unanswered(handle))
+}
+
+/// Yields now and then, so that a loop that retries a refused read lets the node catch up.
+async fn check_readable(handle: &Handle) -> Result<(), Error> {
+    let checked = handle.check_readable();
+    if checked.is_err() {
+        tokio::task::coop::consume_budget().await;
+    }
+    checked
 }
 
 fn unanswered(handle: &Handle) -> Error {
@@ -97,8 +107,10 @@ impl Key {
     /// it changes meanwhile, the node pauses other requests and copies it again.
     ///
     /// # Errors
-    /// The node has stopped, or [does not answer](Error::Busy). This applies to all reads.
+    /// The node has stopped, [does not answer](Error::Busy), or has started without data and has
+    /// [not caught up](Error::NotJoined) yet. This applies to all reads.
     pub async fn value(&self) -> Result<Option<Value>, Error> {
+        check_readable(self.node.handle()).await?;
         self.node.handle().touch(self.key.as_str());
         Value::read(self.node.handle(), &self.key).await.map_err(|_| unanswered(self.node.handle()))
     }

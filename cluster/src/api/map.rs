@@ -67,12 +67,14 @@ impl<V> Map<V> {
     }
 
     /// Reads a value, which counts as a use of its key.
-    fn lookup(&self, key: &str) -> Option<Cached> {
+    fn lookup(&self, key: &str) -> Result<Option<Cached>, Error> {
         let handle = self.node.handle();
+        handle.check_readable()?;
+
         let key = self.full_key(key);
-        let value = handle.index().get(&key)?;
+        let Some(value) = handle.index().get(&key) else { return Ok(None) };
         handle.touch(&key);
-        Some(value)
+        Ok(Some(value))
     }
 
     /// An entry as a [`Key`], which reads and changes values of any type.
@@ -91,7 +93,8 @@ impl<V> Map<V> {
         })
     }
 
-    /// Whether the key has a value, of any type.
+    /// Whether the key has a value, of any type. Unlike [`get`](Self::get), this cannot report that the node has not
+    /// [caught up](crate::Node::joined) yet.
     #[must_use]
     pub fn contains_key(&self, key: &str) -> bool {
         self.node.handle().index().get(&self.full_key(key)).is_some()
@@ -198,9 +201,10 @@ impl<V> Map<V> {
     /// The bytes of a value as they are stored. An integer or a counter is returned as decimal digits.
     ///
     /// # Errors
-    /// [`Error::Serde`] if the key is a hash or a set, which [`key`](Self::key) reads.
+    /// [`Error::Serde`] if the key is a hash or a set, which [`key`](Self::key) reads. [`Error::NotJoined`] as for
+    /// [`get`](Self::get).
     pub fn get_bytes(&self, key: &str) -> Result<Option<Vec<u8>>, Error> {
-        let Some(value) = self.lookup(key) else { return Ok(None) };
+        let Some(value) = self.lookup(key)? else { return Ok(None) };
         let bytes = match value {
             Cached::Plain(Stored::Int(int)) => int.to_string().into_bytes(),
             Cached::Plain(Stored::Text(text)) => text.as_bytes().to_vec(),
@@ -224,9 +228,10 @@ impl<V: DeserializeOwned> Map<V> {
     ///
     /// # Errors
     /// [`Error::Serde`] if the value has another type, for example because a newer version of your program wrote it,
-    /// or because it is binary, a hash or a set, which [`key`](Self::key) reads.
+    /// or because it is binary, a hash or a set, which [`key`](Self::key) reads. [`Error::NotJoined`] if the node has
+    /// started without data and has not [caught up](crate::Node::joined) yet.
     pub fn get(&self, key: &str) -> Result<Option<V>, Error> {
-        self.lookup(key).map(|value| read(key, &value)).transpose()
+        self.lookup(key)?.map(|value| read(key, &value)).transpose()
     }
 
     /// All entries in key order. Binary values, hashes and sets are skipped; [`keys`](Self::keys) includes them.

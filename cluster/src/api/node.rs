@@ -197,9 +197,10 @@ impl Node {
 
     /// Waits until the node has caught up with the members that it reaches.
     ///
-    /// Until then, reads return what the node has so far: nothing, or the contents of its disk. Writes can succeed
-    /// earlier, as soon as the cluster has admitted the node as a member. A node that restarts with its disk is already
-    /// admitted.
+    /// Until then, a node that restarts with its disk reads what that has. On a node that has seeds and starts without
+    /// data, reads fail with [`Error::NotJoined`], and so do writes that depend on the stored value, such as increments.
+    /// Methods that cannot fail, such as [`Map::len`], [`Set::contains`] and [`Counter::get`], return what has arrived
+    /// so far. Other writes succeed as soon as the cluster has admitted the node as a member.
     ///
     /// The node may still be connecting to other members when this returns. For about a second, [`members`](Self::members)
     /// can therefore show most of them as not ready.

@@ -16,21 +16,28 @@ use crate::handle::{Handle, Pending, Required};
 use crate::replica::{Op, OpError};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The default timeout for the second copy. It outlasts the detection of a crash, which takes up to 6 s, so that the
+/// crash of the only other member delays a write instead of failing it.
+const SECOND_COPY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A TTL in whole milliseconds, rounded up.
 pub(super) fn ttl_ms(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX).max(1)
 }
 
-/// A write that has already started. Awaiting it waits until the write is on this node's disk, or in its memory if it
-/// has no disk. Local reads see the write from then on.
+/// A write that has already started. Awaiting it waits until the write survives this process: it is on this node's disk
+/// or, without a disk, on a second member. A diskless node that is connected to no member that has caught up has the
+/// write only in its memory. In a cluster with a Redis primary, a majority stores the write in either case.
 ///
-/// Dropping it, for example in a timeout, does not cancel the write. Use [`copies`](Self::copies) to wait for
-/// replication as well. `T` is what the write returns.
+/// Local reads see a completed write. Dropping this future, for example in a timeout, does not cancel the write.
+/// [`copies`](Self::copies) waits for more members, or for fewer. `T` is what the write returns.
 pub struct PendingWrite<T = ()> {
     handle: Handle,
-    copies: Required,
-    deadline: Instant,
+    /// `None` stands for the default.
+    copies: Option<Required>,
+    started: Instant,
+    /// `None` stands for the default timeouts.
+    deadline: Option<Instant>,
     state: State,
     output: fn(&Receipt) -> T,
 }
@@ -76,23 +83,17 @@ impl<T> PendingWrite<T> {
     }
 
     fn new(handle: &Handle, state: State, output: fn(&Receipt) -> T) -> Self {
-        Self {
-            handle: handle.clone(),
-            copies: Required::Members(1),
-            deadline: Instant::now() + DEFAULT_TIMEOUT,
-            state,
-            output,
-        }
+        Self { handle: handle.clone(), copies: None, started: Instant::now(), deadline: None, state, output }
     }
 
-    /// Also waits until this many members store the write, including this node. The other members have it at least in
-    /// memory.
+    /// Waits until this many members store the write, including this node. The other members have it at least in
+    /// memory. With `copies(1)`, a diskless node saves the round trip, and loses the write if it crashes right away.
     ///
     /// If the cluster has fewer members, the wait fails immediately, but the write remains. If it has enough members
     /// but too few are reachable, the wait continues until the [timeout](Self::within).
     #[must_use = "a write waits for copies only if it is awaited"]
     pub fn copies(mut self, members: usize) -> Self {
-        self.copies = Required::Members(members);
+        self.copies = Some(Required::Members(members));
         self
     }
 
@@ -103,14 +104,15 @@ impl<T> PendingWrite<T> {
     /// are those that have [stopped](crate::Node::stop). Neither case reduces the majority below two.
     #[must_use = "a write waits for copies only if it is awaited"]
     pub fn majority(mut self) -> Self {
-        self.copies = Required::Majority(self.handle.majority());
+        self.copies = Some(Required::Majority(self.handle.majority()));
         self
     }
 
-    /// Sets the timeout, measured from this call. The default is 4 s. A timeout returns [`Error::Unconfirmed`].
+    /// Sets the timeout, measured from this call. The default is 4 s, and 8 s for the second copy that a diskless node
+    /// awaits by default. A timeout returns [`Error::Unconfirmed`].
     #[must_use = "a write waits only if it is awaited"]
     pub fn within(mut self, limit: Duration) -> Self {
-        self.deadline = deadline_after(limit);
+        self.deadline = Some(deadline_after(limit));
         self
     }
 
@@ -119,12 +121,23 @@ impl<T> PendingWrite<T> {
 }
 
 /// Waits for the local commit, and then for the copies on other members.
-async fn confirm(handle: Handle, pending: Pending, copies: Required, deadline: Instant) -> Result<Receipt, Error> {
+async fn confirm(
+    handle: Handle,
+    pending: Pending,
+    copies: Option<Required>,
+    started: Instant,
+    chosen_deadline: Option<Instant>,
+) -> Result<Receipt, Error> {
+    let deadline = chosen_deadline.unwrap_or(started + DEFAULT_TIMEOUT);
     let committed = handle.until(deadline, pending.committed()).await.unwrap_or(Err(OpError::Unanswered));
     let receipt = committed.map_err(|error| error.into_error(handle.status()))?;
-    if copies.members() <= 1 {
-        return Ok(receipt);
+
+    if copies.is_none() && !handle.has_disk() {
+        let deadline = chosen_deadline.unwrap_or(started + SECOND_COPY_TIMEOUT);
+        let is_safe = handle.await_second_copy(receipt, deadline).await;
+        return if is_safe { Ok(receipt) } else { Err(Error::Unconfirmed { copies: 1 }) };
     }
+    let Some(copies) = copies.filter(|copies| copies.members() > 1) else { return Ok(receipt) };
 
     let (confirmed, required) = handle.await_required(receipt, copies, deadline).await;
     if confirmed >= required { Ok(receipt) } else { Err(Error::Unconfirmed { copies: confirmed }) }
@@ -142,7 +155,9 @@ impl<T> Future for PendingWrite<T> {
 
         let mut confirmation: Confirmation = match std::mem::replace(&mut this.state, State::Done) {
             State::Rejected(error) => return Poll::Ready(Err(error)),
-            State::Queued(pending) => Box::pin(confirm(this.handle.clone(), pending, this.copies, this.deadline)),
+            State::Queued(pending) => {
+                Box::pin(confirm(this.handle.clone(), pending, this.copies, this.started, this.deadline))
+            }
             State::Polling(confirmation) => confirmation.into_inner().unwrap_or_else(PoisonError::into_inner),
             State::Done => return Poll::Pending,
         };
@@ -165,6 +180,6 @@ impl<T> Drop for PendingWrite<T> {
 
 impl<T> Debug for PendingWrite<T> {
     fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
-        to.debug_struct("PendingWrite").field("copies", &self.copies.members()).finish_non_exhaustive()
+        to.debug_struct("PendingWrite").field("copies", &self.copies.map(Required::members)).finish_non_exhaustive()
     }
 }

@@ -8,9 +8,10 @@ use rumormill_core::Receipt;
 use tokio::time::Instant;
 
 use super::Handle;
+use crate::status::Peer;
 
-/// How often a waiting write checks whether the majority has become smaller.
-const MAJORITY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a waiting write checks whether it needs fewer copies.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How many members have to store a write, including this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +49,7 @@ impl Handle {
         loop {
             let mut copied = pin!(self.await_copies(receipt, members, deadline));
             members = loop {
-                let copies = self.until(Instant::now() + MAJORITY_POLL_INTERVAL, copied.as_mut()).await;
+                let copies = self.until(Instant::now() + POLL_INTERVAL, copied.as_mut()).await;
                 let has_enough = copies.is_some_and(|copies| copies >= members);
                 if !has_enough && let Some(smaller) = self.majority_below(members) {
                     break smaller;
@@ -58,6 +59,38 @@ impl Handle {
                 }
             };
         }
+    }
+
+    /// Waits until a second member stores a write, or no connected member could. Returns false if neither has happened
+    /// at the deadline.
+    pub(crate) async fn await_second_copy(&self, receipt: Receipt, deadline: Instant) -> bool {
+        if !self.has_member(|peer| peer.is_connected) {
+            return true;
+        }
+
+        // A member that is catching up confirms nothing until its transfer ends, which can take minutes. It still gets
+        // one interval, because it may have finished without this node knowing.
+        let can_confirm =
+            |peer: &Peer| peer.is_connected && !peer.metadata.as_ref().is_some_and(|metadata| metadata.is_behind);
+        let mut copied = pin!(self.await_copies(receipt, 2, deadline));
+        loop {
+            let copies = self.until(Instant::now() + POLL_INTERVAL, copied.as_mut()).await;
+            if copies.is_some_and(|copies| copies >= 2) {
+                return true;
+            }
+            if !self.has_member(can_confirm) {
+                return !self.status().has_stopped();
+            }
+            if copies.is_some() {
+                return false;
+            }
+        }
+    }
+
+    /// Whether another member satisfies a condition.
+    fn has_member(&self, condition: impl Fn(&Peer) -> bool) -> bool {
+        let members = Arc::clone(&self.status().replica().members);
+        self.status().peers().peers.iter().any(|(name, peer)| condition(peer) && members.contains(name))
     }
 
     /// The current majority, if it is smaller than `members`.

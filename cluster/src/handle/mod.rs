@@ -20,13 +20,14 @@ use tokio::time::Instant;
 
 use crate::config::address::Target;
 use crate::counts::Counts;
+use crate::error::Error;
 use crate::keyspace::{Index, Keyspace, Sizes};
 use crate::memory::eviction::{AccessTimes, Policy};
 use crate::peers::{ConnectionInfo, PeerCommand};
 use crate::protocol::messages::Messenger;
 use crate::quorum::Quorum;
 use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, Queue, WriteResult};
-use crate::status::{Health, NotReady, Phase, Status};
+use crate::status::{AWAITS_SECOND_MEMBER, Health, NotReady, PAIR, Phase, Status};
 #[cfg(feature = "redis")]
 use crate::transport::Stream;
 
@@ -47,11 +48,27 @@ const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 const STREAM_QUEUE_CAPACITY: usize = 64;
 pub(crate) const COMMAND_QUEUE_CAPACITY: usize = QUEUED_WRITES_MAX + OPEN_BATCHES_MAX;
 
-/// Whether a request changes the state.
+/// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     Read,
     Write,
+    /// A write whose result or effect depends on the stored value, such as an increment.
+    Update,
+    /// A change of the membership or of the node's options.
+    Manage,
+}
+
+impl Access {
+    fn of(op: &Op) -> Self {
+        match op {
+            _ if op.changes_members() => Self::Manage,
+            Op::Edit { .. } | Op::Expire { .. } | Op::CounterAddWithTtl { .. } => Self::Update,
+            // These remove only what this node has seen.
+            Op::CounterDelete { .. } | Op::SetRemove { .. } | Op::SetDelete { .. } => Self::Update,
+            _ => Self::Write,
+        }
+    }
 }
 
 /// A queued write. Dropping it does not cancel the write.
@@ -174,29 +191,61 @@ impl Handle {
     /// # Errors
     /// The node does not accept such requests now.
     pub fn admit(&self, access: Access) -> Result<(), OpError> {
-        if access == Access::Write && self.is_stopping() {
+        let is_change = access != Access::Read;
+        if is_change && self.is_stopping() {
             return Err(OpError::Stopping);
         }
+        if is_change && self.status().peers().is_replaced {
+            return Err(OpError::Replaced);
+        }
+        if let Some(progress) = self.status().joining() {
+            return Err(OpError::Joining(progress));
+        }
 
+        match access {
+            Access::Read | Access::Update => self.check_has_data(),
+            Access::Write if self.status().peers().awaits_second_member => self.check_has_data(),
+            Access::Write if self.status().replica().is_refetching => Err(OpError::Refetching),
+            Access::Write | Access::Manage => Ok(()),
+        }
+    }
+
+    /// Keeps an empty node from reporting the keys of its cluster as missing.
+    ///
+    /// # Errors
+    /// The node has not caught up since its start, or since it has discarded its replica.
+    pub(crate) fn check_has_data(&self) -> Result<(), OpError> {
         if self.status().replica().is_refetching {
             return Err(OpError::Refetching);
         }
 
-        let peers = self.status().peers();
-        if access == Access::Write && peers.is_replaced {
-            return Err(OpError::Replaced);
+        let is_empty = self.status().peers().is_empty;
+        // The peer manager clears that flag only after the node has caught up.
+        if !is_empty || self.has_caught_up() {
+            return Ok(());
         }
-        match &peers.joining {
-            Some(progress) => Err(OpError::Joining(Arc::clone(progress))),
-            None => Ok(()),
-        }
+
+        let why = match self.status().joined() {
+            Err(why) => self.status().reword(why),
+            Ok(()) if self.status().peers().awaits_second_member => AWAITS_SECOND_MEMBER.into(),
+            // The node has caught up meanwhile.
+            Ok(()) => return Ok(()),
+        };
+        Err(OpError::Joining(why.into()))
+    }
+
+    /// [`Handle::check_has_data`] for the library's reads.
+    pub(crate) fn check_readable(&self) -> Result<(), Error> {
+        self.check_has_data().map_err(|why| why.into_error(self.status()))
     }
 
     /// Whether the node has the data of its cluster, as far as it fits. Unlike readiness, this also holds while the
     /// node is full or shutting down.
     pub fn has_caught_up(&self) -> bool {
-        let catch_up = self.status().check_data();
-        self.status().joining().is_none() && matches!(catch_up, Ok(()) | Err(NotReady::MissingEntries))
+        let awaits_second_member = self.status().peers().awaits_second_member;
+        let is_refetching = self.status().replica().is_refetching;
+        let is_waiting = awaits_second_member || is_refetching || self.status().joining().is_some();
+        !is_waiting && self.status().replica().catch_up.has_data()
     }
 
     fn is_stopping(&self) -> bool {
@@ -215,7 +264,7 @@ impl Handle {
     pub(crate) async fn submit(&self, op: Op) -> Submitted {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let queued = async {
-            self.admit(Access::Write)?;
+            self.admit(Access::of(&op))?;
             let permit = self.0.commands.reserve().await.map_err(|_| OpError::Stopping)?;
             Ok(self.enqueue(permit, op))
         };
@@ -231,7 +280,7 @@ impl Handle {
     /// # Errors
     /// The node does not accept writes now, or its queue is full.
     pub fn try_submit(&self, op: Op) -> Result<Pending, OpError> {
-        self.admit(Access::Write)?;
+        self.admit(Access::of(&op))?;
 
         // The first comparison usually saves taking the lock of the batches.
         let queued = COMMAND_QUEUE_CAPACITY - self.0.commands.capacity();
@@ -426,7 +475,11 @@ impl Handle {
         let members = self.status().replica().members.len();
         let throttled_by = self.status().replica().throttled_by.clone();
         let full_disks = self.status().process().election.full_disks.clone();
-        Health { problem, members, throttled_by, full_disks, clock_ahead_s: self.status().peers().clock_ahead_s }
+        let clock_ahead_s = self.status().peers().clock_ahead_s;
+        let awaits_second_member = self.status().peers().awaits_second_member;
+        let caveat =
+            if awaits_second_member { Some(AWAITS_SECOND_MEMBER) } else { self.status().is_in_pair().then_some(PAIR) };
+        Health { problem, members, clock_ahead_s, throttled_by, full_disks, caveat }
     }
 
     /// [`Status::readiness`], preceded by a probe of the replica task.

@@ -6,7 +6,7 @@
 //! A node that waits to join admits nobody. A cluster is started by a node without seeds, by the first node of its own
 //! seed list, by one of several nodes that only wait for each other, or by the candidate with the lowest name. A
 //! candidate is a node that has [discovered](super::discovery) itself at an address of its seeds. This is unrelated to
-//! the election of the Redis primary.
+//! the election of the Redis primary. A node that a seed refuses starts no cluster, because that seed may have its data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::seed_list::{DISCOVERY_TIMEOUT, SeedList};
 use crate::config::address::Target;
 use crate::protocol::{ControlMessage, OutsideSeeds};
 use crate::status::{CatchUp, Names, ReplicaStatus};
-use crate::transport::Disconnect;
+use crate::transport::{CloseReason, Disconnect};
 
 /// How long to wait for gossip after a join request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -71,6 +71,8 @@ struct Seed {
     connected_since: Option<Instant>,
     asked_at: Option<Instant>,
     refused_at: Option<Instant>,
+    /// The seed has refused a connection or a join request, and has not been seen without a cluster since.
+    is_refusing: bool,
     last_error: Option<String>,
     was_member: bool,
     has_left: bool,
@@ -78,6 +80,12 @@ struct Seed {
 
 fn is_recent(at: Option<Instant>, within: Duration) -> bool {
     at.is_some_and(|at| at.elapsed() < within)
+}
+
+/// Whether a node has answered a dial, and will not connect until an operator intervenes.
+fn is_refusal(why: &Disconnect) -> bool {
+    use CloseReason::{NoKeyspace, OldVersion, OtherCluster, OtherClusterName, Stranger};
+    matches!(why, Disconnect::Closed(Stranger | OtherCluster | OtherClusterName | OldVersion | NoKeyspace))
 }
 
 impl Seed {
@@ -211,6 +219,11 @@ impl Joiner {
     pub(super) fn on_unreachable(&mut self, name: &str, why: &Disconnect) {
         if let Some(seed) = self.seeds.get_mut(name) {
             seed.was_tried = true;
+            // The refusal is the reason for the wait, even if the seed has gone down since.
+            if seed.is_refusing && !is_refusal(why) {
+                return;
+            }
+            seed.is_refusing = is_refusal(why);
             seed.last_error = Some(format!("{name}: {why}"));
         }
     }
@@ -218,6 +231,7 @@ impl Joiner {
     pub(super) fn on_refused(&mut self, name: &str, why: &str) {
         if let Some(seed) = self.seeds.get_mut(name) {
             seed.refused_at = Some(Instant::now());
+            seed.is_refusing = true;
             seed.last_error = Some(format!("{name}: {why}"));
         }
     }
@@ -231,6 +245,7 @@ impl Joiner {
         for (name, seed) in &mut self.seeds {
             seed.state = state_of(name);
             seed.was_tried |= seed.state != SeedState::Down;
+            seed.is_refusing &= !seed.state.is_waiting();
             let is_member = replica.members.contains(name);
             if is_member && !seed.was_member {
                 self.joined_seeds.retain(|other| other != name);
@@ -255,11 +270,13 @@ impl Joiner {
     fn may_bootstrap(&self) -> bool {
         // A node that answers but is not known to wait may have the cluster's data.
         let is_in_doubt = |seed: &Seed| seed.origin == Origin::Discovered && !seed.state.is_waiting();
-        if self.is_trying_seeds() || self.survey.is_refused || self.seeds.values().any(is_in_doubt) {
+        let refuses = |seed: &Seed| seed.is_refusing && matches!(seed.origin, Origin::Configured | Origin::Discovered);
+        let is_refused = self.survey.is_refused || self.seeds.values().any(refuses);
+        if self.is_trying_seeds() || is_refused || self.seeds.values().any(is_in_doubt) {
             return false;
         }
 
-        // The three ways in which a node with seeds starts a cluster; see the module's header.
+        // The three ways in which a waiting node starts a cluster; see the module's header.
         let is_first = self.bootstrap_after.is_some_and(|after| self.started.elapsed() >= after);
         is_first || self.breaks_cycle() || self.is_lowest_candidate()
     }

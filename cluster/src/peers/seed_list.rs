@@ -22,7 +22,7 @@ pub(super) struct SeedList {
     pub(super) nodes: Vec<Target>,
     /// The hosts for discovery, each with its port.
     pub(super) hosts: Vec<Arc<str>>,
-    /// If this node is listed first by name: how long it waits before it starts a cluster.
+    /// If this node is listed first by name, or has no seeds: how long it waits before it starts a cluster.
     pub(super) bootstrap_after: Option<Duration>,
     /// Whether the list has more than one name or host, counting this node.
     pub(super) has_several: bool,
@@ -34,6 +34,12 @@ fn name_or_host(seed: &Seed) -> &str {
 }
 
 impl SeedList {
+    /// The list of an empty node that has no seeds, but may be a member that has lost its data. It has nobody to ask, so
+    /// the members must dial it.
+    pub(super) fn awaiting_members() -> Self {
+        Self { bootstrap_after: Some(DISCOVERY_TIMEOUT), ..Self::default() }
+    }
+
     /// `members` are those in the data directory, including this node.
     pub(super) fn new(seeds: &[Seed], me: &str, members: &Names, has_data: bool) -> Self {
         let is_me = |seed: &Seed| matches!(seed, Seed::Node(Target { name, .. }) | Seed::Word(name) if **name == *me);

@@ -6,6 +6,14 @@ use std::fmt::{self, Display, Formatter};
 use std::sync::Arc;
 
 use super::{Phase, Status};
+use crate::protocol::ballot::PrimaryMode;
+
+/// See [`PeerStatus::awaits_second_member`](super::PeerStatus::awaits_second_member).
+pub(crate) const AWAITS_SECOND_MEMBER: &str = "this node is empty and alone, so it may be a member that has lost its \
+    data. It serves no data until a second node has joined it; for a cluster of one node, pass --expect-members 1";
+/// What the operator of two members with a majority has to know.
+pub(crate) const PAIR: &str = "a cluster of two stops all writes and Redis reads while one node is down; add a third \
+    node, or pass --redis-primary any or off";
 
 /// Whether the local replica has the data of the other members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +55,11 @@ pub enum NotReady {
 }
 
 impl CatchUp {
+    /// Whether the replica has the data of its cluster, as far as it fits.
+    pub(crate) fn has_data(self) -> bool {
+        matches!(self, Self::Done | Self::MissingEntries)
+    }
+
     /// # Errors
     /// Why the replica is not usable yet.
     pub fn check(self) -> Result<(), NotReady> {
@@ -87,6 +100,11 @@ impl Status {
     pub fn may_be_stale(&self) -> bool {
         let is_seeking_cluster = self.peers().is_seeking_cluster;
         is_seeking_cluster || self.replica().may_be_stale
+    }
+
+    /// Whether the node is one of two members that both have to store each write.
+    pub(crate) fn is_in_pair(&self) -> bool {
+        self.role.mode == PrimaryMode::Majority && self.replica().members.len() == 2
     }
 
     /// The part of readiness that decides whether the node can accept writes.
@@ -166,6 +184,8 @@ pub struct Health {
     pub(crate) throttled_by: Option<Arc<str>>,
     /// Unlike a `problem`, this leaves the node ready, so that clients can still read.
     pub(crate) full_disks: Option<String>,
+    /// What the number of members means for clients.
+    pub(crate) caveat: Option<&'static str>,
 }
 
 impl Health {
@@ -199,6 +219,9 @@ impl Display for Health {
             }
         }
 
+        if let Some(caveat) = self.caveat.filter(|_| self.problem.is_none()) {
+            write!(to, "; {caveat}")?;
+        }
         if let Some(disks) = &self.full_disks {
             write!(to, "; {disks}")?;
         }

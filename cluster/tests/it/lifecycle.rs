@@ -77,7 +77,7 @@ async fn a_shutdown_takes_at_most_ten_seconds_if_no_member_responds() {
         let network = Network::new();
         let [_one, two] = network.start(["one", "two"]).await;
         network.set_latency(MINUTE);
-        two.map::<u8>("map").insert("last", &1).await.unwrap();
+        two.map::<u8>("map").insert("last", &1).copies(1).await.unwrap();
 
         let started = Instant::now();
         let outcome = shutdown.of(&two).await;

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
+mod defaults;
 mod deletion;
 mod eviction;
 mod faults;

@@ -50,7 +50,7 @@ async fn errors_and_log_lines_name_builder_options_and_no_flags() {
         }
 
         network.set_latency(MINUTE);
-        two.counter("counter").add(1).await.unwrap();
+        two.counter("counter").add(1).copies(1).await.unwrap();
         two.stop().await.unwrap_err();
         sleep(MINUTE / 60).await;
         errors.iter().map(Error::to_string).collect::<Vec<_>>().join("\n")

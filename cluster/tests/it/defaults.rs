@@ -1,0 +1,86 @@
+//! What a diskless instance promises without options: it answers only with the cluster's data, and its awaited writes
+//! survive it.
+
+use std::time::Duration;
+
+use rumormill_cluster::Error;
+use rumormill_cluster::test_util::Network;
+use tokio::time::{Instant, sleep};
+
+use crate::{MINUTE, SECOND, member};
+
+const LATENCY: Duration = Duration::from_millis(20);
+
+#[tokio::test(start_paused = true)]
+async fn a_new_instance_never_reports_a_stored_key_as_missing() {
+    let network = Network::new();
+    let [first] = network.start(["first"]).await;
+    first.map::<bool>("banned").insert("eve", &true).await.unwrap();
+    network.set_latency(LATENCY);
+
+    let second = network.builder("second").start().await.unwrap();
+    let banned = second.map::<bool>("banned");
+    let key = banned.key("eve");
+
+    assert!(matches!(banned.get_bytes("eve"), Err(Error::NotJoined(_))));
+    assert!(matches!(banned.iter().collect::<Vec<_>>()[..], [Err(Error::NotJoined(_))]));
+    assert!(matches!(key.value().await, Err(Error::NotJoined(_))));
+    assert!(matches!(key.get().await, Err(Error::NotJoined(_))));
+    while matches!(banned.get("eve"), Err(Error::NotJoined(_))) {
+        assert!(matches!(key.persist().await, Err(Error::NotJoined(_)) | Ok(true)));
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(banned.get("eve").unwrap(), Some(true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_without_seeds_answers_from_its_start() {
+    let node = Network::new().builder("first").start().await.unwrap();
+
+    assert_eq!(node.map::<bool>("banned").get("eve").unwrap(), None);
+    assert_eq!(node.key("visits").increment(1).await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_awaited_write_is_on_a_second_member_unless_it_asks_for_one_copy() {
+    let network = Network::new();
+    let [one, two] = network.start(["one", "two"]).await;
+    network.set_latency(LATENCY);
+    let (here, there) = (one.map::<bool>("orders"), two.map::<bool>("orders"));
+
+    here.insert("default", &true).await.unwrap();
+    assert_eq!(there.get("default").unwrap(), Some(true));
+
+    here.insert("local", &true).copies(1).await.unwrap();
+    assert_eq!(there.get("local").unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_succeeds_when_the_only_other_member_crashes() {
+    let network = Network::new();
+    let [one, two] = network.start(["one", "two"]).await;
+    network.set_latency(LATENCY);
+    let orders = one.map::<bool>("orders");
+
+    let waiting = tokio::spawn(orders.insert("during", &true));
+    sleep(LATENCY / 2).await;
+    network.kill(&two);
+    waiting.await.unwrap().unwrap();
+
+    assert!(!member(&one, "two").is_reachable());
+    let started = Instant::now();
+    orders.insert("after", &true).await.unwrap();
+    assert_eq!(started.elapsed(), Duration::ZERO, "the paused clock advances only while the write waits");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_a_connected_member_does_not_confirm_in_time_is_unconfirmed() {
+    let network = Network::new();
+    let [one, _two] = network.start(["one", "two"]).await;
+    sleep(SECOND).await;
+    network.set_latency(MINUTE);
+
+    let written = one.map::<bool>("orders").insert("slow", &true).within(SECOND).await;
+
+    assert!(matches!(written, Err(Error::Unconfirmed { copies: 1, .. })), "{written:?}");
+}
