@@ -51,8 +51,8 @@
 //!
 //! # Guarantees
 //!
-//! **Durability.** With a [`data_dir`](Builder::data_dir), a completed write is on this node's disk. Without one it is
-//! only in this process, and [`copies(2)`](PendingWrite::copies) waits until another member has it too. A write starts
+//! **Durability.** With a [`data_dir`](Builder::data_dir), a completed write is on this node's disk. Without one it is on a
+//! second member too, if one is connected; [`copies(1)`](PendingWrite::copies) does not wait for that. A write starts
 //! when you call the method, not when you await it, and a timeout does not cancel it. A failed write may still have
 //! been applied, unless [`Error::nothing_changed`] is true.
 //!
@@ -76,7 +76,8 @@
 //! remains an unreachable member.
 //!
 //! **Restarts.** Reads return the contents of the disk immediately. The node is ready once it has caught up with the
-//! members that it reaches, or after 30 s if it reaches none; its data may then be stale.
+//! members that it reaches, or after 30 s if it reaches none; its data may then be stale. A node that has seeds and no
+//! data returns [`Error::NotJoined`] until it has caught up.
 //!
 //! **Shutdown.** [`Node::stop`] and [`Node::leave`] are graceful. Dropping the last handle is like a crash. If one of the
 //! node's tasks fails, the node stops, and [`Node::stopped`] resolves.

@@ -26,7 +26,7 @@ use super::response::{UNBUFFERED, json};
 use super::{App, Reply, in_force, queue};
 use crate::handle::is_data_request;
 use crate::keyspace::STEP_BYTES;
-use crate::status::NotReady;
+use crate::status::{AWAITS_SECOND_MEMBER, NotReady};
 use crate::{keyspace, metrics};
 
 /// Maximum number of requests in one call of `/lines`.
@@ -88,6 +88,7 @@ pub(super) async fn ready(State(app): State<App>, Query(query): Parameters) -> R
         Ok(()) | Err(NotReady::NotVoting(_)) if asks_for_redis && app.handle.status().is_missing_primary() => {
             Err(app.handle.status().process().election.describe_vacancy())
         }
+        Ok(()) if app.handle.status().peers().awaits_second_member => Ok(AWAITS_SECOND_MEMBER.to_owned()),
         Ok(()) if stale => {
             let detail = "the node has not caught up with any member; it serves its local data, which may be stale";
             Ok(detail.to_owned())

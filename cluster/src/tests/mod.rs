@@ -8,6 +8,7 @@ mod detection;
 mod discovery;
 #[cfg(feature = "redis")]
 mod election;
+mod empty;
 #[cfg(feature = "redis")]
 mod failover;
 mod joining;
