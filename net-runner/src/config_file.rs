@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use rumormill_cluster::runner::home::expand_home;
+use rumormill_cluster::runner::text;
 use toml::{Table, Value};
 
 /// The contents of the file; empty without `--config`.
@@ -25,7 +26,7 @@ impl ConfigFile {
         let Some(path) = config_path(args) else { return Ok(file) };
         let path = expand_home(&path)?;
         let shown = path.display();
-        let text = std::fs::read_to_string(&path).map_err(|error| format!("{shown}: {error}"))?;
+        let text = text::read(&path).map_err(|error| format!("{shown}: {error}"))?;
         // TOML does not allow CR as a line end.
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let table: Table =
@@ -38,7 +39,7 @@ impl ConfigFile {
                 return Err(format!("{shown}: unknown option {key}. --help lists all options"));
             }
 
-            let is_switch = option.is_some_and(|option| !option.get_action().takes_values());
+            let is_switch = option.is_some_and(is_switch);
             let values = match value {
                 Value::Boolean(is_on) if is_switch => Some(vec![is_on.to_string()]),
                 _ => texts(&value),
@@ -92,6 +93,11 @@ impl ConfigFile {
         }
         Some(in_file.clone())
     }
+}
+
+/// Whether an option is true when it is given without a value.
+fn is_switch(option: &Arg) -> bool {
+    !option.get_action().takes_values() || option.get_num_args().is_some_and(|count| count.min_values() == 0)
 }
 
 /// Locates an error without quoting its line, which may contain a secret.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
@@ -14,8 +15,9 @@ use tokio::runtime::{Builder, Runtime};
 use crate::client_address::{ClientAddress, address};
 use crate::config_file::ConfigFile;
 use crate::redis::RedisOptions;
-use crate::{environment, in_force, redact};
+use crate::{data_dir, environment, in_force, redact};
 use rumormill_cluster::runner::address::{Seed, is_host, seed};
+use rumormill_cluster::runner::data_dir::is_off;
 use rumormill_cluster::runner::duration::{parse_duration, parse_millis};
 use rumormill_cluster::runner::eviction::Policy;
 use rumormill_cluster::runner::home::expand_home;
@@ -78,7 +80,13 @@ const SECTIONS: [(&str, &[&str]); 8] = [
 const RARE: [&str; 2] = ["Debugging", "Maelstrom interface (the unnamed set and counter, /store and /lines)"];
 
 /// Help for the options of the `rumormill` program that have another meaning or default in the service, by id.
-const SERVICE_HELP: [(&str, &str); 11] = [
+const SERVICE_HELP: [(&str, &str); 12] = [
+    (
+        "data_dir",
+        "Data directory, in which acknowledged writes survive a crash or power cut. --data-dir off keeps the data in \
+         memory only. Each node uses the subdirectory with its name, so nodes on one machine can share it [default: \
+         $XDG_STATE_HOME/rumormill, or ~/.local/state/rumormill]",
+    ),
     ("strategy", "Gossip strategy [default: set by --profile]"),
     (
         "gossip_interval_ms",
@@ -180,7 +188,7 @@ pub struct ServiceOptions {
     #[arg(long, env = "RUMORMILL_PEER", value_name = "NAME=KEY", value_delimiter = ',')]
     peer: Vec<String>,
 
-    /// HTTP address for clients, or `off`. Use tokens and TLS if other machines can reach it
+    /// HTTP address for clients, or `off`. An address that other machines can reach requires --tokens-file
     #[arg(long, env = "RUMORMILL_HTTP", default_value = "127.0.0.1:7118", value_name = "ADDRESS:PORT")]
     http: ClientAddress,
 
@@ -189,7 +197,8 @@ pub struct ServiceOptions {
     pub(crate) http_name: Vec<String>,
 
     /// File with one role (metrics, read, write or admin) and token per line. Clients then need a token. Reloaded when
-    /// it changes
+    /// it changes. With `off`, anyone who reaches --http has full access, as behind a proxy that authenticates
+    /// [default: systemd's credential `tokens`, if there is one]
     #[arg(long, env = "RUMORMILL_TOKENS_FILE", value_name = "FILE")]
     pub(crate) tokens_file: Option<PathBuf>,
 
@@ -221,16 +230,17 @@ pub struct ServiceOptions {
     #[arg(long, env = "RUMORMILL_CLUSTER_NAME", value_parser = rumormill_cluster::runner::protocol::cluster_name, value_name = "NAME")]
     pub(crate) cluster_name: Option<std::sync::Arc<str>>,
 
-    /// Number of members, including this node, that must be connected before this node first becomes ready
-    #[arg(long, env = "RUMORMILL_EXPECT_MEMBERS", default_value_t = 1, value_name = "N")]
-    pub(crate) expect_members: usize,
+    /// Number of members, including this node, that must be connected before this node first becomes ready. With 1,
+    /// an empty node starts a cluster alone, without waiting for members that may have its data [default: not set]
+    #[arg(long, env = "RUMORMILL_EXPECT_MEMBERS", value_name = "N")]
+    pub(crate) expect_members: Option<usize>,
 
     /// Labels that other members can read, such as the address of a service on this machine
     #[arg(long, env = "RUMORMILL_LABEL", value_name = "NAME=VALUE", value_delimiter = ',')]
     pub(crate) label: Vec<String>,
 
     /// Remove members that have been unreachable for this long, at least 60s. Use it when every instance has a new name. A
-    /// removed node that is still running rejoins when it reaches the cluster. Without --data-dir, the node also leaves
+    /// removed node that is still running rejoins when it reaches the cluster. With --data-dir off, the node also leaves
     /// the cluster on SIGTERM [default: never remove them]
     #[arg(long, env = "RUMORMILL_FORGET_AFTER", value_parser = seconds(60..=u64::MAX), value_name = "DURATION")]
     pub(crate) forget_after: Option<Duration>,
@@ -262,7 +272,7 @@ pub struct ServiceOptions {
     #[arg(skip)]
     pub(crate) in_force: Vec<InForce>,
 
-    /// `--data-dir`, which [`Self::core`] also has, but without the expansion of `~`.
+    /// The data directory, once the options are [resolved](Self::resolved). [`Self::core`] has the option as written.
     #[arg(skip)]
     pub(crate) data_path: Option<PathBuf>,
 
@@ -362,20 +372,82 @@ impl ServiceOptions {
             options.data_path = Some(path.into());
         }
         options.warnings = file.warnings;
+        if let Err(why) = environment::check_spelling(&variables()) {
+            redact::exit_with(&command.error(clap::error::ErrorKind::UnknownArgument, why), args);
+        }
         options
     }
 
-    /// These options with `~` expanded in all paths.
-    pub(crate) fn with_home_expanded(&self) -> Result<Self, String> {
+    /// These options with the defaults that depend on the machine or on other options. A path that is `off` becomes
+    /// `None`.
+    ///
+    /// # Errors
+    /// The node has no safe default for an option.
+    pub(crate) fn resolved(&self) -> Result<Self, String> {
         let mut options = self.clone();
-        let Self { data_path, secret_file, key_file, tokens_file, tls_cert_file, tls_key_file, socket, .. } =
-            &mut options;
+        options.expand_home()?;
+        options.resolve_tokens()?;
+        options.resolve_data_dir()?;
+        options.show_default("redis-primary", self.redis.mode_name());
+        options.show_default("redis-scripts", self.redis.runs_scripts());
+        Ok(options)
+    }
+
+    fn resolve_tokens(&mut self) -> Result<(), String> {
+        if self.tokens_file.is_some() {
+            self.tokens_file.take_if(|path| is_off(path));
+            return Ok(());
+        }
+
+        // A credential that cannot be examined counts as present, so that the node fails instead of admitting everyone.
+        let credential = environment::variable("CREDENTIALS_DIRECTORY").map(|folder| Path::new(&folder).join("tokens"));
+        if let Some(credential) = credential.filter(|path| path.try_exists().unwrap_or(true)) {
+            self.show_default("tokens-file", credential.display());
+            self.tokens_file = Some(credential);
+            return Ok(());
+        }
+
+        match self.http() {
+            Some(address) if !address.ip().to_canonical().is_loopback() => Err(format!(
+                "--http {address} is not a loopback address, so it requires --tokens-file. If a proxy or a firewall \
+                 already restricts access, pass --tokens-file off"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn resolve_data_dir(&mut self) -> Result<(), String> {
+        let path = match self.data_path.take() {
+            Some(path) if is_off(&path) => return Ok(()),
+            Some(path) => path,
+            None => data_dir::default()?,
+        };
+        self.show_default("data-dir", path.display());
+
+        if self.is_default("name") {
+            self.name = data_dir::name(&path, &self.name, self.is_standalone())?;
+            self.show_default("name", self.name.clone());
+        }
+        self.data_path = Some(path);
+        Ok(())
+    }
+
+    /// Sets the value that `ctl options` shows for an option, unless the user has set it.
+    fn show_default(&mut self, name: &str, value: impl Display) {
+        if let Some(option) = self.in_force.iter_mut().find(|option| option.name == name && option.from == "default") {
+            option.value = Some(value.to_string());
+        }
+    }
+
+    /// Expands `~` in all paths.
+    fn expand_home(&mut self) -> Result<(), String> {
+        let Self { data_path, secret_file, key_file, tokens_file, tls_cert_file, tls_key_file, socket, .. } = self;
         for path in
             [data_path, secret_file, key_file, tokens_file, tls_cert_file, tls_key_file, socket].into_iter().flatten()
         {
             *path = expand_home(path)?;
         }
-        Ok(options)
+        Ok(())
     }
 
     /// Whether an option, by its long name, was not set.
@@ -387,8 +459,13 @@ impl ServiceOptions {
     pub(crate) fn is_standalone(&self) -> bool {
         let of_cluster = ["secret-file", "key-file", "peer", "join", "listen", "advertise"];
         of_cluster.iter().all(|name| self.is_default(name))
-            && self.expect_members <= 1
+            && self.expect_members.is_none_or(|members| members <= 1)
             && environment::variable(SECRET).is_none()
+    }
+
+    /// Whether an empty node can be sure that it is not a member that has lost its data.
+    pub(crate) fn may_start_alone(&self) -> bool {
+        self.is_standalone() || self.expect_members.is_some_and(|members| members <= 1)
     }
 
     /// This node's key, and the source of the other nodes' public keys.
@@ -480,6 +557,13 @@ fn command() -> Command {
 
     let reword = |command: Command, (id, help)| command.mut_arg(id, |arg| arg.help(help).long_help(None));
     in_sections(SERVICE_HELP.into_iter().fold(command, reword))
+}
+
+/// The variables that the node and `ctl` read.
+fn variables() -> Vec<String> {
+    let command = ServiceOptions::command();
+    let of_options = command.get_arguments().filter_map(|arg| arg.get_env()?.to_str());
+    of_options.chain([SECRET, "RUMORMILL_TOKEN", "RUMORMILL_CTL"]).map(str::to_owned).collect()
 }
 
 /// Where `--help` lists an option.

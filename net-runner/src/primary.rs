@@ -14,9 +14,9 @@ use crate::redis_listeners::{RedisAddress, Sockets};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PrimaryOptions {
     /// Let one elected member execute the Redis commands of all nodes, so that locks and rate limits work at any address.
-    /// Use the same value on all nodes
-    #[arg(long, env = "RUMORMILL_REDIS_PRIMARY", value_enum, default_value = "off", value_name = "MODE")]
-    redis_primary: Mode,
+    /// Use the same value on all nodes that have --redis [default: majority]
+    #[arg(long, env = "RUMORMILL_REDIS_PRIMARY", value_enum, value_name = "MODE")]
+    redis_primary: Option<Mode>,
 
     /// TCP address on which Sentinel clients find the primary, such as 0.0.0.0:26379, or `off`. The master's name is
     /// --cluster-name, or `mymaster`
@@ -32,9 +32,9 @@ pub(crate) struct PrimaryOptions {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Mode {
-    /// Each node executes its own clients' commands
+    /// Each node executes its own clients' commands. For sites that must work alone, not for locks
     Off,
-    /// A write is answered once a majority of the members stores it
+    /// A write is answered once a majority of the members stores it. Two nodes stop when one is down
     Majority,
     /// Each side of a partition gets a primary. For caches and two nodes, not for locks
     Any,
@@ -80,8 +80,9 @@ fn endpoint(redis: SocketAddr, sentinel: Option<SocketAddr>, advertised: Option<
 }
 
 impl PrimaryOptions {
+    /// The mode of a node that serves Redis clients.
     pub(crate) fn mode(&self) -> PrimaryMode {
-        match self.redis_primary {
+        match self.redis_primary.unwrap_or(Mode::Majority) {
             Mode::Off => PrimaryMode::Off,
             Mode::Majority => PrimaryMode::Majority,
             Mode::Any => PrimaryMode::Any,
@@ -92,12 +93,13 @@ impl PrimaryOptions {
     pub(crate) fn check(&self, redis: &[RedisAddress], has_tokens: bool) -> Result<(), Failure> {
         let sentinel = &self.redis_sentinel;
         let ports = || redis.iter().filter_map(RedisAddress::port);
-        let problem = if self.redis_primary != Mode::Off && redis.iter().all(|address| *address == RedisAddress::Off) {
+        let asks_for_primary = self.redis_primary.is_some_and(|mode| mode != Mode::Off);
+        let problem = if asks_for_primary && redis.iter().all(|address| *address == RedisAddress::Off) {
             "--redis-primary requires --redis; a node without Redis clients votes without either option".into()
         } else if *sentinel == RedisAddress::Off {
             return Ok(());
-        } else if self.redis_primary == Mode::Off {
-            "--redis-sentinel requires --redis-primary".into()
+        } else if self.mode() == PrimaryMode::Off {
+            "--redis-sentinel requires a primary, so it does not work with --redis-primary off".into()
         } else if sentinel.port().is_none() || ports().next().is_none() {
             "--redis-sentinel must be a TCP address, and --redis must have one too".into()
         } else if ports().any(|port| port != 0 && Some(port) == sentinel.port()) {
@@ -117,7 +119,7 @@ impl PrimaryOptions {
         sockets: &mut Sockets,
         has_tls: bool,
     ) -> Result<(Option<Endpoint>, Option<u16>), Failure> {
-        if self.redis_primary == Mode::Off {
+        if self.mode() == PrimaryMode::Off {
             return Ok((None, None));
         }
         let Some(redis) = first_tcp_address(sockets) else { return Ok((None, None)) };
@@ -162,15 +164,18 @@ mod tests {
 
     #[test]
     fn the_sentinel_port_needs_the_mode_a_port_of_its_own_and_tokens() {
-        for (redis_primary, redis, sentinel, expected) in [
+        for (mode, redis, sentinel, expected) in [
             (Mode::Any, "off", "off", "requires --redis;"),
-            (Mode::Off, "6379", "26379", "requires --redis-primary"),
+            (Mode::Off, "6379", "26379", "does not work with --redis-primary off"),
             (Mode::Any, "./redis.sock", "26379", "must be a TCP address"),
             (Mode::Any, "6379", "127.0.0.2:6379", "another port"),
             (Mode::Any, "6379", "0.0.0.0:26379", "requires --tokens-file"),
         ] {
-            let options =
-                PrimaryOptions { redis_primary, redis_sentinel: sentinel.parse().unwrap(), redis_advertise: None };
+            let options = PrimaryOptions {
+                redis_primary: Some(mode),
+                redis_sentinel: sentinel.parse().unwrap(),
+                redis_advertise: None,
+            };
             let error = options.check(&[redis.parse().unwrap()], false).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }

@@ -6,7 +6,7 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use rumormill_cluster::runner::Handle;
 use rumormill_cluster::runner::access::{self, tls};
-use rumormill_cluster::runner::ballot::Endpoint;
+use rumormill_cluster::runner::ballot::{Endpoint, PrimaryMode};
 use rumormill_cluster::runner::redis::{RedisConfig, serve};
 use tokio::sync::watch;
 
@@ -27,16 +27,17 @@ pub(crate) struct RedisOptions {
     redis_tls: bool,
 
     #[command(flatten)]
-    pub(crate) primary: PrimaryOptions,
+    primary: PrimaryOptions,
 
-    /// Allow SET NX, GETDEL, SPOP and similar commands for keys that match these glob patterns. They check only this
-    /// node, so they are not locks
+    /// With --redis-primary off: allow SET NX, GETDEL, SPOP and similar commands for keys that match these glob
+    /// patterns. They check only this node, so they are not locks
     #[arg(long, env = "RUMORMILL_REDIS_LOCAL_NX", value_name = "PATTERN", value_delimiter = ',')]
     redis_local_nx: Vec<String>,
 
-    /// Allow Lua scripts (EVAL) for tokens that can write. Many rate limiters need them
-    #[arg(long, env = "RUMORMILL_REDIS_SCRIPTS", value_parser = BoolishValueParser::new())]
-    redis_scripts: bool,
+    /// Whether tokens that can write may run Lua scripts (EVAL). --redis-scripts=false refuses them [default: true]
+    #[arg(long, env = "RUMORMILL_REDIS_SCRIPTS", value_parser = BoolishValueParser::new(), value_name = "BOOL")]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    redis_scripts: Option<bool>,
 }
 
 /// A bound listener that does not accept connections yet.
@@ -48,6 +49,28 @@ pub(crate) struct RedisListener {
 }
 
 impl RedisOptions {
+    fn is_on(&self) -> bool {
+        self.redis.iter().any(|address| *address != RedisAddress::Off)
+    }
+
+    /// A node without Redis clients votes, but never becomes the primary.
+    pub(crate) fn mode(&self) -> PrimaryMode {
+        if self.is_on() { self.primary.mode() } else { PrimaryMode::Off }
+    }
+
+    /// The [mode](Self::mode) as a value of `--redis-primary`.
+    pub(crate) fn mode_name(&self) -> &'static str {
+        match self.mode() {
+            PrimaryMode::Off => "off",
+            PrimaryMode::Majority => "majority",
+            PrimaryMode::Any => "any",
+        }
+    }
+
+    pub(crate) fn runs_scripts(&self) -> bool {
+        self.redis_scripts.unwrap_or(cfg!(feature = "redis-scripts"))
+    }
+
     /// Checks the options, and binds the addresses, if there are any.
     pub(crate) async fn bind(
         &self,
@@ -56,7 +79,7 @@ impl RedisOptions {
         cluster_name: Option<Arc<str>>,
     ) -> Result<Option<RedisListener>, Failure> {
         self.primary.check(&self.redis, tokens.is_some())?;
-        if self.redis.iter().all(|address| *address == RedisAddress::Off) {
+        if !self.is_on() {
             return Ok(None);
         }
 
@@ -64,13 +87,13 @@ impl RedisOptions {
             && let Some(address) = self.redis.iter().find(|address| address.is_public())
         {
             return Err(Failure::Options(format!(
-                "--redis {address} is not a loopback address, so it requires --tokens-file"
+                "--redis {address} is not a loopback address, so it requires --tokens-file with a file of tokens"
             )));
         }
         if self.redis_tls && tls.is_none() {
             return Err(Failure::Options("--redis-tls requires --tls-cert-file and --tls-key-file".into()));
         }
-        if self.redis_scripts && !cfg!(feature = "redis-scripts") {
+        if self.runs_scripts() && !cfg!(feature = "redis-scripts") {
             return Err(Failure::Options(
                 "--redis-scripts requires a build with the Cargo feature redis-scripts".into(),
             ));
@@ -81,7 +104,7 @@ impl RedisOptions {
         let config = RedisConfig {
             sentinel_port,
             master_name: cluster_name,
-            runs_scripts: self.redis_scripts,
+            runs_scripts: self.runs_scripts(),
             tokens: tokens.cloned(),
             local_nx: self.redis_local_nx.iter().map(|pattern| pattern.trim().to_owned()).collect(),
         };

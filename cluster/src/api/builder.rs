@@ -28,7 +28,7 @@ pub(crate) trait Launcher: Send + Sync + std::panic::RefUnwindSafe {
 
 /// The options of a node.
 ///
-/// With [`Node::from_env`], an option that is not set in code comes from the environment, with the names and defaults of
+/// With [`Node::from_env`], an option that is not set in code comes from the environment, with the names of
 /// `rumormill-net`. The variable is `RUMORMILL_` followed by the method's name in upper case, unless the method says
 /// otherwise. Lists are separated by commas, and durations may have a unit (`ms`, `s`, `m`, `h` or `d`):
 ///
@@ -177,7 +177,11 @@ impl Builder {
         self.set_list("PEER", keys.into_iter().map(Into::into))
     }
 
-    /// The data directory. With it, a completed write is on disk. Each node uses its own subdirectory.
+    /// The data directory. With it, a completed write is on disk. Unlike in `rumormill-net`, the default is `off`,
+    /// which keeps the data in memory.
+    ///
+    /// Each node uses its own subdirectory. A node that is named after its host does not start if only other names
+    /// have data there, because its host name may have changed.
     pub fn data_dir(self, path: impl Into<PathBuf>) -> Self {
         self.set_path("DATA_DIR", path.into())
     }

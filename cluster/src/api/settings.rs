@@ -14,9 +14,10 @@ use rumormill_store::node::Disk;
 use crate::clock::Clock;
 use crate::config::address::{PORT, seed};
 use crate::config::core_options::parse_feature_level;
+use crate::config::data_dir::{describe_other_names, is_off, other_names};
 use crate::config::duration::{parse_duration, parse_millis};
 use crate::config::home::expand_home;
-use crate::config::{Config, PROFILES, warn_of_other_names};
+use crate::config::{Config, PROFILES};
 use crate::error::Error;
 use crate::identity::{BadIdentity, Identity, check_name, host_name, read_key, read_secret};
 use crate::memory::eviction::Policy;
@@ -141,9 +142,12 @@ impl Settings {
             return Err(invalid("forget_after: members can be evicted after 60 s at the earliest"));
         }
 
-        let data_dir = self.path("DATA_DIR")?;
+        let data_dir = self.path("DATA_DIR")?.filter(|path| !is_off(path));
         if uses_host_name && let Some(data_dir) = &data_dir {
-            warn_of_other_names(data_dir, &name);
+            let others = other_names(data_dir, &name);
+            if !others.is_empty() {
+                return Err(invalid(describe_other_names(data_dir, &name, &others)));
+            }
         }
 
         let mut core = self.core()?;

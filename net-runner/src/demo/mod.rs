@@ -100,28 +100,26 @@ async fn run_steps<'f>(folder: &'f Folder, ports: &Ports, program: &str) -> Resu
         show(node, command)?;
         print(&format!("  {}\n", node.call(command).await?))
     };
-    // Replication is asynchronous, so a read of another node's write is repeated until it has this reply.
-    let read = async |node: &mut Node<'_>, command: &str, reply: &str| {
-        show(node, command)?;
-        node.await_reply(command, reply).await?;
-        print(&format!("  {reply}\n"))
-    };
 
     print("Three nodes start on this machine, each in its own process:\n")?;
     let started = Instant::now();
     let mut n1 = Node::start(folder, "n1", ports.nodes[0], None)?;
     show_start(&n1)?;
-    n1.await_health("the node is a cluster by itself").await?;
     let mut n2 = Node::start(folder, "n2", ports.nodes[1], Some(&n1))?;
     show_start(&n2)?;
     let mut n3 = Node::start(folder, "n3", ports.nodes[2], Some(&n1))?;
     show_start(&n3)?;
-    // Each node answers first, so that an error has the log of the node that failed to start.
+    print("n1 is empty, so it first waits 5 s for a cluster that may already have its data.\n")?;
+    // n1 cannot be one of three if another node has failed to start, so the error would have the wrong log.
     for node in [&mut n1, &mut n2, &mut n3] {
-        node.await_reply("PING", "PONG").await?;
+        node.await_ctl("health", "").await?;
     }
     for node in [&mut n1, &mut n2, &mut n3] {
-        node.await_health("the node is one of 3 members").await?;
+        node.await_ctl("health", "the node is one of 3 members").await?;
+    }
+    // A node is ready once it is a voter. Only then do the other two suffice for a write.
+    for node in [&mut n1, &mut n2, &mut n3] {
+        node.await_ctl("ready", "the node has caught up and accepts writes").await?;
     }
     let [p1, p2, p3] = [&n1, &n2, &n3].map(|node| node.at.redis.port());
     print(&format!("They formed a cluster in {}. Redis ports: n1 {p1}, n2 {p2}, n3 {p3}.\n", since(started)))?;
@@ -129,19 +127,15 @@ async fn run_steps<'f>(folder: &'f Folder, ports: &Ports, program: &str) -> Resu
     sleep(PAUSE).await;
     print("\nA session that expires in an hour is written on n1, and read on n2:\n")?;
     run(&n1, "SET session:42 ada EX 3600").await?;
-    let started = Instant::now();
-    read(&mut n2, "GET session:42", "\"ada\"").await?;
-    let delay = since(started);
+    run(&n2, "GET session:42").await?;
     run(&n2, "TTL session:42").await?;
-    print(&format!("The session reached n2 within {delay}.\n"))?;
-    n3.await_reply("GET session:42", "\"ada\"").await?;
+    print("A majority had the session on disk before the reply, and every node shows the same keys.\n")?;
 
     sleep(PAUSE).await;
     print("\nn3 is killed. n1 and n2 keep accepting writes, here to a counter and a hash:\n")?;
     print(&format!("  $ kill -9 {}\n", n3.id()))?;
     n3.kill()?;
     run(&n1, "INCRBY visits 5").await?;
-    n2.await_reply("GET visits", "\"5\"").await?;
     run(&n2, "INCRBY visits 2").await?;
     run(&n2, "HSET user:ada name Ada plan free").await?;
 
@@ -150,9 +144,10 @@ async fn run_steps<'f>(folder: &'f Folder, ports: &Ports, program: &str) -> Resu
     let started = Instant::now();
     n3.restart()?;
     show_start(&n3)?;
-    read(&mut n3, "GET session:42", "\"ada\"").await?;
-    read(&mut n3, "GET visits", "\"7\"").await?;
-    read(&mut n3, "HGET user:ada plan", "\"free\"").await?;
+    n3.await_ctl("ready", "the node has caught up and accepts writes").await?;
+    run(&n3, "GET session:42").await?;
+    run(&n3, "GET visits").await?;
+    run(&n3, "HGET user:ada plan").await?;
     print(&format!("n3 caught up within {} of its start.\n", since(started)))?;
     Ok([n1, n2, n3])
 }
@@ -164,7 +159,7 @@ fn show_next(program: &str) -> Result<(), String> {
 To try this cluster yourself, keep it running:
   $ {program} demo --keep-running
 To start a single node, with a status page at http://127.0.0.1:7118:
-  $ {program} --name n1 --redis 6379 --data-dir data
+  $ {program} --redis 6379
 "
     ))
 }

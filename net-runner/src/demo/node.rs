@@ -22,7 +22,7 @@ pub const NODE: &str = "demo-node";
 /// How long a node may take to give the expected answer.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of log lines shown in an error.
 const LOG_LINES: usize = 20;
 
@@ -116,16 +116,11 @@ impl<'f> Node<'f> {
         reply.map_err(|why| format!("{}: {command}: {why}", self.name))
     }
 
-    /// Repeats a Redis command until it has this reply.
-    pub(super) async fn await_reply(&mut self, command: &str, reply: &str) -> Result<(), String> {
-        self.repeat_until(command, reply, async |node| node.call(command).await).await
-    }
-
-    /// Waits until `ctl health` describes the node like this.
-    pub(super) async fn await_health(&mut self, detail: &str) -> Result<(), String> {
+    /// Waits until a command of `ctl` describes the node with a text that starts like this.
+    pub(super) async fn await_ctl(&mut self, command: &'static str, detail: &str) -> Result<(), String> {
         let line = format!("{}: {detail}", self.name);
-        self.repeat_until("ctl health", &line, async |node| ctl::answer(&node.at.http.to_string(), "health").await)
-            .await
+        let ask = async |node: &Self| ctl::answer(&node.at.http.to_string(), command).await;
+        self.repeat_until(&format!("ctl {command}"), &line, ask).await
     }
 
     async fn repeat_until(
@@ -137,7 +132,7 @@ impl<'f> Node<'f> {
         let started = Instant::now();
         let why = loop {
             let answer = run(self).await.unwrap_or_else(|why| why);
-            if answer.trim_end() == line {
+            if answer.starts_with(line) {
                 return Ok(());
             }
             if let Ok(Some(status)) = self.process.try_wait() {

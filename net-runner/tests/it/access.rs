@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use crate::support::{Folder, Node, Signal, until};
+use crate::support::{Folder, Node, binary, until};
+
+const REVOKED: &str = "a-token-that-is-revoked";
+const KEPT: &str = "a-token-that-is-kept";
 
 #[test]
 fn a_token_grants_its_role_until_the_file_changes() {
@@ -73,11 +76,63 @@ fn a_token_grants_its_role_until_the_file_changes() {
     fs::write(&file, tokens("read-read-read-2")).unwrap();
     until("the old token is refused", || ask(read, "GET", "/set", "") == 401);
     assert_eq!(ask("read-read-read-2", "GET", "/set", ""), 200);
+}
 
-    // An invalid or missing file leaves the previous tokens in force.
-    fs::write(&file, "reed x").unwrap();
-    node.signal(Signal::HUP);
-    until("the mistake was seen", || ask(admin, "GET", "/set", "") == 200);
-    fs::remove_file(&file).unwrap();
-    assert_eq!(ask("read-read-read-2", "GET", "/set", ""), 200);
+#[test]
+fn a_token_that_the_file_no_longer_lists_is_refused_whatever_else_is_wrong() {
+    let folder = Folder::new("revoked");
+    let file = folder.at("tokens");
+    let both = format!("admin {REVOKED}\nadmin {KEPT}");
+    fs::write(&file, &both).unwrap();
+    let node = Node::start("n1", &["--tokens-file", &file]);
+    let status = |token: &str| node.ask_with("GET", "/keys", &format!("authorization: Bearer {token}\r\n"), "").0;
+
+    for (contents, status_of_kept) in [
+        (Some(format!("admn a-new-token-with-a-typo\nadmin {KEPT}").into_bytes()), 200),
+        (Some(Vec::new()), 401),
+        (Some(b"not text \xff".to_vec()), 401),
+        (None, 401),
+    ] {
+        fs::write(&file, &both).unwrap();
+        until("the token works", || status(REVOKED) == 200);
+
+        match contents {
+            Some(contents) => fs::write(&file, contents).unwrap(),
+            None => fs::remove_file(&file).unwrap(),
+        }
+
+        until("the token is refused", || status(REVOKED) == 401);
+        assert_eq!(status(KEPT), status_of_kept);
+        assert_eq!(node.status("GET", "/keys", ""), 401);
+    }
+}
+
+#[test]
+fn a_follower_whose_file_is_empty_forwards_no_token_that_the_primary_still_has() {
+    let folder = Folder::new("revoked-at-follower");
+    let files = ["one", "two"].map(|name| folder.at(name));
+    for file in &files {
+        fs::write(file, format!("admin {REVOKED}")).unwrap();
+    }
+    let primary = Node::with_redis("n1", &["--tokens-file", &files[0]]);
+    let follower = Node::with_redis("n2", &["--tokens-file", &files[1], &primary.join("n1")]);
+    let log_in = format!("AUTH {REVOKED}");
+    assert_eq!(follower.resp().ask(&log_in), "+OK");
+
+    fs::write(&files[1], "").unwrap();
+    follower.await_log("the file has no tokens");
+
+    follower.resp().expect(&[(&log_in, "-WRONGPASS ..."), ("GET a", "-NOAUTH ...")]);
+    assert_eq!(primary.resp().ask(&log_in), "+OK");
+}
+
+#[test]
+fn http_for_other_machines_needs_tokens_or_an_explicit_choice() {
+    let refused = binary(&["--name=n1", "--http=0.0.0.0:0"]).output().unwrap();
+    let error = String::from_utf8(refused.stderr).unwrap();
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(error.contains("requires --tokens-file") && error.contains("--tokens-file off"), "{error}");
+
+    let open = Node::start("n1", &["--http=0.0.0.0:0", "--tokens-file=off"]);
+    assert_eq!(open.status("PUT", "/keys/a", "b"), 200);
 }

@@ -13,7 +13,8 @@ use crate::support::{Folder, Node, SECRET, binary, exists, until};
 pub(crate) fn start(folder: &Folder, config: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
     fs::write(folder.at("node.toml"), config).unwrap();
     let mut command = binary(&["--name=n1", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--config=node.toml"]);
-    command.current_dir(&folder.0).env("RUMORMILL_SECRET", SECRET).envs(variables.iter().copied());
+    command.current_dir(&folder.0).env("RUMORMILL_SECRET", SECRET).env("XDG_STATE_HOME", &folder.0);
+    command.envs(variables.iter().copied());
     let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
 
     let mut log = String::new();
@@ -129,4 +130,47 @@ fn a_failed_handshake_does_not_change_the_key_of_a_node_with_a_comment_in_its_se
     until("the node joins", || two.is_ready());
     assert_eq!(two.metric("rumormill_links_refused_total{kind=\"handshake\"}"), 0);
     assert!(!two.log.lock().unwrap().try_iter().any(|line| line.contains("different secrets")));
+}
+
+#[test]
+fn a_variable_that_nearly_names_an_option_is_refused() {
+    let folder = Folder::new("misspelt");
+    for (written, intended) in [
+        ("RUMORMILL_TOKEN_FILE", "RUMORMILL_TOKENS_FILE"),
+        ("RUMORMILL_TOKENS", "RUMORMILL_TOKENS_FILE"),
+        ("RUMOURMILL_TOKENS_FILE", "RUMORMILL_TOKENS_FILE"),
+        ("rumormill_tls_cert", "RUMORMILL_TLS_CERT_FILE"),
+        ("RUMORMILL_DATADIR", "RUMORMILL_DATA_DIR"),
+        ("RUMORMILL_JION", "RUMORMILL_JOIN"),
+        ("RUMORMILL_SECERT", "RUMORMILL_SECRET"),
+    ] {
+        let (code, log) = start(&folder, "", &[(written, "hunter2")]);
+
+        assert_eq!(code, Some(2), "{written}: {log}");
+        assert!(log.contains(&format!("{written} names no option. Rename it to {intended},")), "{log}");
+        assert!(!log.contains("hunter2"), "{log}");
+    }
+}
+
+#[test]
+fn the_variables_of_kubernetes_and_of_clients_do_not_stop_a_node() {
+    let folder = Folder::new("foreign-variables");
+    let services = ["", "_PEERS", "_REDIS", "_HTTP", "_LOG", "_REDIS_PRIMARY"];
+    let suffixes = ["SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_HTTP", "PORT", "PORT_7118_TCP", "PORT_7118_TCP_ADDR"];
+    let of_services = services.iter().flat_map(|service| suffixes.map(|suffix| format!("RUMORMILL{service}_{suffix}")));
+    let of_clients = ["TOKEN", "CTL", "URL", "HOST", "USER", "REDIS_URL"].map(|name| format!("RUMORMILL_{name}"));
+    let names: Vec<_> = of_services.chain(of_clients).collect();
+    let mut variables: Vec<_> = names.iter().map(|name| (name.as_str(), "tcp://10.0.0.1:7118")).collect();
+    variables.push(("RUMORMILL_TOKEN_FILE", ""));
+
+    let (code, log) = start(&folder, "", &variables);
+
+    assert_eq!(code, None, "{log}");
+}
+
+#[test]
+fn a_file_may_have_a_byte_order_mark() {
+    let folder = Folder::new("marked-config");
+    let (code, log) = start(&folder, "\u{feff}data-dir = 'b'", &[]);
+    assert!(code.is_none() && exists(&folder.at("b/n1")), "{log}");
 }

@@ -49,7 +49,6 @@ fn the_demo_ignores_the_environment_and_cleans_up() {
         " SET session:42 ada EX 3600\n  OK\n",
         " GET session:42\n  \"ada\"\n",
         " TTL session:42\n  (integer) 3",
-        "The session reached n2 ",
         "kill -9 ",
         " INCRBY visits 5\n  (integer) 5\n",
         " INCRBY visits 2\n  (integer) 7\n",
@@ -60,7 +59,7 @@ fn the_demo_ignores_the_environment_and_cleans_up() {
         " HGET user:ada plan\n  \"free\"\n",
         "n3 caught up ",
         "demo --keep-running\n",
-        "--redis 6379 --data-dir data\n",
+        "--redis 6379\n",
     ] {
         let at = rest.find(part).unwrap_or_else(|| panic!("{part:?} is missing or out of order in\n{text}"));
         rest = &rest[at + part.len()..];

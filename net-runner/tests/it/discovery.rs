@@ -6,7 +6,7 @@ use crate::support::{Node, until};
 fn an_ephemeral_node_joins_by_address_and_leaves_on_sigterm() {
     let one = Node::start("n1", &[]);
     let join = format!("--join={}", one.gossip);
-    let two = Node::start("n2", &[&join, "--forget-after=1h"]);
+    let two = Node::start("n2", &[&join, "--forget-after=1h", "--data-dir=off"]);
     let three = Node::start("n3", &[&join]);
     until("the nodes join", || two.is_ready() && three.is_ready());
     assert_eq!(two.status("PUT", "/keys/k", "1"), 200);

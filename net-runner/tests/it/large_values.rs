@@ -64,7 +64,7 @@ fn names_with_a_common_prefix_longer_than_a_url_are_paged() {
 
 #[test]
 fn a_watch_receives_a_large_value_in_order() {
-    let node = Node::with_redis("n1", &["--redis-local-nx=*"]);
+    let node = Node::with_redis("n1", &[]);
     let mut watch = node.connect();
     watch.write_all(b"GET /keys?watch HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
     let mut lines = BufReader::new(watch).lines().map(Result::unwrap);

@@ -6,6 +6,7 @@ mod adversary;
 mod backup;
 mod configuration;
 mod data_model;
+mod defaults;
 mod demo;
 mod discovery;
 #[cfg(target_os = "linux")]

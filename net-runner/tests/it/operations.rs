@@ -11,19 +11,19 @@ use crate::support::resp::Resp;
 use crate::support::{Folder, Node, SECRET, Signal, binary, exists, kill, limited, until};
 
 /// A node that logs to a file.
-struct Logged {
-    process: Child,
+pub(crate) struct Logged {
+    pub(crate) process: Child,
     log: String,
 }
 
 impl Logged {
-    fn start(folder: &Folder, command: &mut Command) -> Self {
+    pub(crate) fn start(folder: &Folder, command: &mut Command) -> Self {
         let log = folder.at("log");
         Self { process: command.stderr(File::create(&log).unwrap()).spawn().unwrap(), log }
     }
 
     /// Waits for a line with this text, and returns the rest of the line.
-    fn after(&self, text: &str) -> String {
+    pub(crate) fn after(&self, text: &str) -> String {
         let find = || {
             let log = fs::read_to_string(&self.log).unwrap();
             let (_, rest) = log.split_once(text)?;
@@ -35,7 +35,7 @@ impl Logged {
     }
 
     /// The TCP addresses for Redis clients.
-    fn redis(&self) -> Vec<SocketAddr> {
+    pub(crate) fn redis(&self) -> Vec<SocketAddr> {
         let urls = self.after("serving Redis clients at ");
         urls.split(' ').filter_map(|url| url.strip_prefix("redis://")?.parse().ok()).collect()
     }
@@ -48,8 +48,15 @@ impl Drop for Logged {
     }
 }
 
-fn connect(address: SocketAddr) -> Resp {
+pub(crate) fn connect(address: SocketAddr) -> Resp {
     Resp(BufReader::new(TcpStream::connect(address).unwrap()))
+}
+
+/// The binary, with its default data directory in the folder.
+pub(crate) fn node_in(folder: &Folder, args: &[&str]) -> Command {
+    let mut command = binary(args);
+    command.env("XDG_STATE_HOME", &folder.0);
+    command
 }
 
 fn has_ipv6() -> bool {
@@ -60,7 +67,7 @@ fn has_ipv6() -> bool {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_standalone_node_accepts_local_writes_and_has_no_peer_port() {
     let folder = Folder::new("standalone");
-    let mut command = binary(&["--redis=0", "--http=off"]);
+    let mut command = node_in(&folder, &["--redis=0", "--http=off"]);
     // Templates set variables that have no value.
     let names = ["JOIN", "SECRET", "SECRET_FILE", "LISTEN", "CONFIG", "DATA_DIR", "MAX_MEMORY", "REDIS_TLS"];
     let node = Logged::start(&folder, command.envs(names.map(|name| (format!("RUMORMILL_{name}"), ""))));
@@ -97,7 +104,8 @@ fn redis_clients_are_served_on_every_address_and_on_a_unix_socket() {
     let folder = Folder::new("redis-listeners");
     let socket = folder.at("redis.sock");
     let second = if has_ipv6() { "[::1]:0" } else { "127.0.0.1:0" };
-    let mut node = Logged::start(&folder, &mut binary(&["--http=off", "--redis", &format!("0, {second},{socket}")]));
+    let mut node =
+        Logged::start(&folder, &mut node_in(&folder, &["--http=off", "--redis", &format!("0, {second},{socket}")]));
 
     let counts: Vec<_> = node.redis().into_iter().map(|address| connect(address).ask("INCR n")).collect();
     assert_eq!(counts, [":1", ":2"]);
@@ -110,7 +118,7 @@ fn redis_clients_are_served_on_every_address_and_on_a_unix_socket() {
 #[test]
 fn the_soft_limit_of_open_files_is_raised_and_a_low_hard_limit_is_logged() {
     let folder = Folder::new("open-files");
-    let command = binary(&["--redis=0", "--http=off"]);
+    let command = node_in(&folder, &["--redis=0", "--http=off"]);
     let node = Logged::start(&folder, &mut limited("setrlimit(RLIMIT_NOFILE, (256, 1024))", &command));
 
     // HTTP gets half of the 1,024 files, and 64 are reserved.
@@ -119,20 +127,9 @@ fn the_soft_limit_of_open_files_is_raised_and_a_low_hard_limit_is_logged() {
 }
 
 #[test]
-fn a_node_that_is_named_after_its_host_warns_of_data_under_another_name() {
-    let folder = Folder::new("host-name");
-    let data = folder.at("data");
-    assert!(Node::start("previous.host", &["--data-dir", &data]).stop().success());
-
-    let node = Logged::start(&folder, &mut binary(&["--http=off", "--data-dir", &data]));
-
-    node.after("has the data of previous.host,");
-}
-
-#[test]
 fn the_log_states_why_a_node_cannot_join() {
     let folder = Folder::new("not-ready");
-    let mut command = binary(&["--name=n1", "--http=off", "--listen=127.0.0.1:0", "--join=[::1]:9"]);
+    let mut command = node_in(&folder, &["--name=n1", "--http=off", "--listen=127.0.0.1:0", "--join=[::1]:9"]);
     let node = Logged::start(&folder, command.env("RUMORMILL_SECRET", SECRET));
     node.after("not ready: this node has not joined");
     node.after("does not listen on IPv6");
@@ -140,8 +137,8 @@ fn the_log_states_why_a_node_cannot_join() {
 
 #[test]
 fn ping_fails_while_a_node_drains_and_reads_fail_once_it_has_left() {
-    let one = Node::with_redis("n1", &["--drain-seconds=1h"]);
-    let two = Node::with_redis("n2", &[&one.join("n1")]);
+    let one = Node::with_redis("n1", &["--redis-primary=off", "--drain-seconds=1h"]);
+    let two = Node::with_redis("n2", &["--redis-primary=off", &one.join("n1")]);
     let mut draining = one.resp();
     let mut left = two.resp();
     until("the write succeeds", || left.ask("SET session ada") == "+OK");
@@ -175,7 +172,7 @@ fn a_node_that_has_left_closes_the_idle_connection_of_an_http_client() {
 #[test]
 fn ping_and_writes_report_a_full_disk_as_redis_does() {
     let folder = Folder::new("full-disk");
-    let command = binary(&["--redis=0", "--http=off", "--data-dir", &folder.at("data")]);
+    let command = node_in(&folder, &["--redis=0", "--redis-primary=off", "--http=off"]);
     let node = Logged::start(&folder, &mut limited("setrlimit(RLIMIT_FSIZE, (2 << 20, 2 << 20))", &command));
     let mut client = connect(node.redis()[0]);
     let value = "v".repeat(50_000);

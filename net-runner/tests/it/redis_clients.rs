@@ -99,8 +99,8 @@ fn a_pipeline_reads_its_own_writes_and_survives_a_kill() {
 
 #[test]
 fn wait_counts_other_members_and_a_scan_can_change_nodes() {
-    let first = Node::with_redis("n1", &[]);
-    let second = Node::with_redis("n2", &[&first.join("n1")]);
+    let first = Node::with_redis("n1", &["--redis-primary=off"]);
+    let second = Node::with_redis("n2", &["--redis-primary=off", &first.join("n1")]);
     let mut clients = [first.resp(), second.resp()];
     until("the first node knows the second", || first.metric("rumormill_members") == 2);
 
@@ -135,7 +135,7 @@ fn wait_counts_other_members_and_a_scan_can_change_nodes() {
 
 #[test]
 fn a_node_is_loading_until_its_cluster_is_ready() {
-    let waiting = Node::start("n3", &[REDIS, "--expect-members=2"]);
+    let waiting = Node::start("n3", &[REDIS, "--redis-primary=off", "--expect-members=2"]);
     waiting.resp().expect(&[
         ("PING", "-LOADING ..."),
         ("GET a", "-LOADING ..."),
@@ -211,6 +211,7 @@ fn tls_uses_the_certificate_of_https() {
 fn unsafe_or_incomplete_options_exit_with_2() {
     for (options, part) in [
         (&["--redis=0.0.0.0:0"][..], "requires --tokens-file"),
+        (&["--redis=0.0.0.0:0", "--tokens-file=off"], "requires --tokens-file with a file"),
         (&[REDIS, "--redis-tls"], "requires --tls-cert-file"),
         (&[REDIS, "--eviction=allkeys-lfu"], "volatile-ttl"),
     ] {
@@ -223,7 +224,7 @@ fn unsafe_or_incomplete_options_exit_with_2() {
 
 #[test]
 fn the_first_refusal_of_each_command_is_logged_with_its_remedy() {
-    let node = Node::with_redis("n1", &[]);
+    let node = Node::with_redis("n1", &["--redis-primary=off", "--redis-scripts=false"]);
 
     node.resp().pipeline(["EVAL secret 0", "EVAL secret 0", "NOSUCH secret", "SET lock secret NX"]);
 
@@ -239,9 +240,8 @@ fn the_first_refusal_of_each_command_is_logged_with_its_remedy() {
 
 #[test]
 fn watch_sees_the_writes_of_other_nodes_and_loses_no_update_with_a_disk() {
-    let folder = Folder::new("redis-watch");
-    let first = Node::with_redis("n1", &["--redis-local-nx=*", "--data-dir", &folder.at("data")]);
-    let second = Node::with_redis("n2", &[&first.join("n1")]);
+    let first = Node::with_redis("n1", &["--redis-primary=off", "--redis-local-nx=*"]);
+    let second = Node::with_redis("n2", &["--redis-primary=off", &first.join("n1")]);
     until("the second node knows the first", || second.metric("rumormill_members") == 2);
 
     let mut client = first.resp();

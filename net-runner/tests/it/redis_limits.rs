@@ -5,7 +5,7 @@ use crate::support::{Folder, Node, until};
 /// Runs a check on a node without a disk and on one with a disk. Each can store 200 keys.
 fn with_and_without_disk(name: &str, options: &[&str], check: impl Fn(&Node)) {
     let folder = Folder::new(name);
-    for disk in [&[][..], &["--data-dir", &folder.at("data")]] {
+    for disk in [&["--data-dir=off"][..], &["--data-dir", &folder.at("data")]] {
         check(&Node::with_redis("n1", &[&["--max-keys=200"], options, disk].concat()));
     }
 }
@@ -49,7 +49,7 @@ fn growth_is_refused_at_95_percent() {
 #[test]
 #[cfg(feature = "redis-scripts")]
 fn a_script_in_a_full_store_can_delete_but_not_add() {
-    with_and_without_disk("redis-scripts", &["--redis-scripts"], |node| {
+    with_and_without_disk("redis-scripts", &[], |node| {
         node.resp().expect(&[
             (r#"EVAL "for i = 1, 190 do redis.call('SET', i, i) end return redis.call('DBSIZE')" 0"#, ":190"),
             (r#"EVAL "return redis.call('INCR', 'n')" 0"#, "-OOM ..."),

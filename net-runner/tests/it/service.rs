@@ -160,7 +160,12 @@ fn client_input_cannot_split_a_log_line() {
     for form in ["text", "json"] {
         let args =
             ["--name", "n1", "--listen", "127.0.0.1:0", "--http", "off", "--socket", &socket, "--log-format", form];
-        let node = binary(&args).env("RUMORMILL_SECRET", SECRET).stderr(Stdio::piped()).spawn().unwrap();
+        let node = binary(&args)
+            .args(["--data-dir=off", "--expect-members=1"])
+            .env("RUMORMILL_SECRET", SECRET)
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         until("the socket is there", || UnixStream::connect(&socket).is_ok());
 
         let mut client = UnixStream::connect(&socket).unwrap();
@@ -438,7 +443,7 @@ fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
         }
     };
 
-    let mut process = binary(&["--name", "n1", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"])
+    let mut process = binary(&["--name=n1", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--data-dir=off"])
         .env("RUMORMILL_SECRET", SECRET)
         .env("NOTIFY_SOCKET", folder.at("socket"))
         .env("WATCHDOG_USEC", "300000")

@@ -65,10 +65,11 @@ fn the_unit_allows_as_long_for_a_start_as_the_stateful_set() {
 #[test]
 fn the_unit_and_its_drop_in_pass_the_secret_and_the_tokens() {
     let root = Folder::new("credentials");
-    load_credentials(&root);
+    let credentials = load_credentials(&root);
     let assignments = directives().into_iter().filter(|(name, _)| name == "Environment");
     let assignments: Vec<_> = assignments.map(|(_, value)| expand(&value, root.0.to_str().unwrap())).collect();
-    let variables: Vec<_> = assignments.iter().map(|assignment| assignment.split_once('=').unwrap()).collect();
+    let mut variables: Vec<_> = assignments.iter().map(|assignment| assignment.split_once('=').unwrap()).collect();
+    variables.push(("CREDENTIALS_DIRECTORY", &credentials));
 
     // The node has a peer port, so it would not start without its secret.
     let node = Node::start_with_variables("n1", &[], &variables);
@@ -77,14 +78,15 @@ fn the_unit_and_its_drop_in_pass_the_secret_and_the_tokens() {
 }
 
 #[test]
-fn tokens_that_are_loaded_but_unused_cause_a_warning() {
+fn the_option_overrides_the_credential() {
     let root = Folder::new("unused-credential");
     let credentials = load_credentials(&root);
 
-    let (_, log) = crate::configuration::start(&root, "", &[("CREDENTIALS_DIRECTORY", &credentials)]);
-    assert!(log.contains("the credential `tokens` is unused"), "{log}");
+    let node = Node::start_with_variables(
+        "n1",
+        &["--tokens-file=off"],
+        &[("RUMORMILL_SECRET", SECRET), ("CREDENTIALS_DIRECTORY", &credentials)],
+    );
 
-    let config = format!("tokens-file = '{credentials}/tokens'");
-    let (_, log) = crate::configuration::start(&root, &config, &[("CREDENTIALS_DIRECTORY", &credentials)]);
-    assert!(log.contains("listens") && !log.contains("is unused"), "{log}");
+    assert_eq!(node.status("PUT", "/keys/a", "b"), 200);
 }

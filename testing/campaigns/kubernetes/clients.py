@@ -14,7 +14,10 @@ PROXY_DELAY_S = 2
 
 
 class Clients:
-    def __init__(self, ready: Callable[[], list[str]], write: Callable[[str, str], tuple[int, str]]) -> None:
+    def __init__(
+        self, ready: Callable[[], list[str]], write: Callable[[str, str], tuple[int, str]], pods_to_serve: int
+    ) -> None:
+        self._pods_to_serve = pods_to_serve
         self.acknowledged: list[str] = []
         self.errors: list[str] = []
         self._ready, self._write = ready, write
@@ -33,8 +36,9 @@ class Clients:
         history: deque[tuple[float, list[str]]] = deque()
         while not self._stopped.wait(WRITE_INTERVAL_S):
             now = time.monotonic()
-            # Clients start with the first ready Pod. After that, a Service without endpoints is an error.
-            if (ready := self._ready()) or history:
+            # Clients start once enough Pods are ready. After that, a Service without endpoints is an error.
+            ready = self._ready()
+            if history or len(ready) >= self._pods_to_serve:
                 history.append((now, ready))
             while len(history) > 1 and history[1][0] <= now - PROXY_DELAY_S:
                 history.popleft()

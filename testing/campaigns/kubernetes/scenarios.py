@@ -10,7 +10,9 @@ from pod_spec import PREFIX
 from support import require, wait_until
 from workload import Cluster, Manifests, Workload
 
-STATEFULSET = Manifests("statefulset", "statefulset", "rumormill", "/keys/{}", "/keys/{}?members=majority")
+STATEFULSET = Manifests(
+    "statefulset", "statefulset", "rumormill", "/keys/{}", "/keys/{}?members=majority", pods_to_serve=2
+)
 DEPLOYMENT = Manifests("embedded", "deployment", "notes", "/notes/{}", "/notes/{}")
 # Lets a deletion by the controller reach the list of Pods.
 WATCH_DELAY_S = 3
@@ -22,8 +24,7 @@ def statefulset(cluster: Cluster, deploy: Path, has_primary: bool) -> None:
     _install(workload)
     require_tokens(workload.addresses()[0])
     require_redis(*cluster.endpoints.ready("rumormill-redis")[0], workload.token)
-    if has_primary:
-        require_one_primary([ip for ip, _ in cluster.endpoints.ready("rumormill")], workload.token)
+    require_one_primary([ip for ip, _ in cluster.endpoints.ready("rumormill")], workload.token)
     _operate(workload)
     with workload.step("rollout restart while a Pod is down", disruptive=True):
         _roll_out_while_down(workload)

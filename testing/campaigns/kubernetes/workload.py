@@ -32,8 +32,10 @@ class Manifests:
     # The paths for one key, with {} in its place.
     read_path: str
     write_path: str
-    # The folder of an overlay with --redis-primary. Clients then write through the Redis port.
+    # The folder of the overlay for Sentinel clients. Clients then write through the Redis port.
     overlay: str | None = None
+    # The number of ready Pods with which a new installation accepts writes.
+    pods_to_serve: int = 1
 
 
 class Workload:
@@ -47,7 +49,7 @@ class Workload:
         self.resource = f"{manifests.kind}/{manifests.name}"
         run(deploy / "new-secrets", self.secrets.parent)
         self.token = (self.secrets / "write-token").read_text()
-        self.clients = Clients(self.addresses, self._write)
+        self.clients = Clients(self.addresses, self._write, manifests.pods_to_serve)
 
     def addresses(self) -> list[str]:
         return [with_port(ip, port) for ip, port in self.cluster.endpoints.ready(self.manifests.name)]

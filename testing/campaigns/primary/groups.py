@@ -134,7 +134,7 @@ class Nodes(Group):
             --join {",".join(f"{it}@{it}" for it in HOSTS)} --secret-file secret --tokens-file tokens
             --expect-members 2 --redis-primary {self.mode}"""
         sentinel = [] if self.mode == "off" else ["--redis-sentinel", f"{host}:{SENTINEL_PORT}"]
-        return [[str(self.program), *options.split(), *sentinel, *(["--data-dir", "data"] if self.is_durable else [])]]
+        return [[str(self.program), *options.split(), *sentinel, "--data-dir", "data" if self.is_durable else "off"]]
 
     def wipe(self, host: str) -> None:
         shutil.rmtree(self.folder / "data" / host.replace(".", "%2e"))

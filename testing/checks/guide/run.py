@@ -72,6 +72,7 @@ def started(commands: str, level: str, programs: Path, prefix: list[str]) -> Ite
         environment |= {
             "PATH": ":".join(map(str, path)),
             "TMPDIR": str(folder),
+            "XDG_STATE_HOME": str(folder / "state"),
             "CARGO_INSTALL_ROOT": str(folder),
             "CHECK_CLONE": str(clone),
             "CHECK_LEVEL": level,

@@ -46,12 +46,15 @@ def read_command(kind: str, key: bytes) -> Command:
 
 
 class RedisService(Service):
-    """`rumormill-net` with one Redis connection."""
+    """`rumormill-net` with one Redis connection. It executes its own clients' commands."""
+
+    MODE_OPTIONS: Sequence[str] = ["--redis-primary=off"]
 
     def __init__(self, program: Path, directory: Path | None, name: str, address: str, options: Sequence[str] = ()):
         self.redis_port = free_ports(1)[0]
         self.connection: socket.socket | None = None
-        super().__init__(program, directory, name, address, [*options, f"--redis=127.0.0.1:{self.redis_port}"])
+        options = [*options, *self.MODE_OPTIONS, f"--redis=127.0.0.1:{self.redis_port}"]
+        super().__init__(program, directory, name, address, options)
 
     def connect(self) -> socket.socket:
         """The first call waits until the node is ready. That takes 30 s if none of its peers is running."""
@@ -136,8 +139,7 @@ class ForwardingService(RedisService):
     answers every command that has run, and the model detects one that ran twice.
     """
 
-    def __init__(self, program: Path, directory: Path | None, name: str, address: str, options: Sequence[str] = ()):
-        super().__init__(program, directory, name, address, [*options, "--redis-primary=majority"])
+    MODE_OPTIONS: Sequence[str] = ["--redis-primary=majority"]
 
     def run(self, database: int, commands: Sequence[Command]) -> list[Any]:
         end = time.monotonic() + PATIENCE_S
@@ -153,6 +155,12 @@ class ForwardingService(RedisService):
         if self.replies.peek()[:8] in (b"", b"-LOADING"):
             raise ConnectionResetError
         return super().read(command)
+
+
+class DefaultService(ForwardingService):
+    """A node without `--redis-primary`, which has a primary unless it is of version 0.1.12."""
+
+    MODE_OPTIONS: Sequence[str] = []
 
 
 def wait_for_voters(nodes: Sequence[RedisService]) -> None:

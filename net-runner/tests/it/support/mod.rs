@@ -17,6 +17,7 @@ use rustix::process::{Pid, kill_process};
 #[cfg(target_os = "linux")]
 use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
+use tempfile::TempDir;
 
 pub(crate) const SECRET: &str = "a secret that only a test uses";
 /// A timeout that is generous on any machine.
@@ -54,10 +55,10 @@ pub(crate) fn certificate(folder: &Folder, name: &str) -> (String, String) {
     (copy(format!("{name}.pem")), copy(format!("{name}.key")))
 }
 
-/// The binary with these options and no others.
+/// The binary with these options and no others. Its default data directory cannot be created.
 pub(crate) fn binary(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rumormill-net"));
-    command.args(args).env_clear().stdin(Stdio::null());
+    command.args(args).env_clear().env("XDG_STATE_HOME", "/dev/null").stdin(Stdio::null());
     command
 }
 
@@ -96,10 +97,12 @@ pub(crate) struct Node {
     pub(crate) redis: Option<SocketAddr>,
     /// The lines of the log since the node listens.
     pub(crate) log: Mutex<mpsc::Receiver<String>>,
+    /// Contains the default data directory.
+    _state: TempDir,
 }
 
 impl Node {
-    /// Starts a node on free loopback ports, and waits until it listens.
+    /// Starts a node on free loopback ports, and waits until it listens. Without `--join`, it starts a cluster alone.
     pub(crate) fn start(name: &str, more: &[&str]) -> Self {
         Self::start_with_secret(name, SECRET, more)
     }
@@ -114,8 +117,18 @@ impl Node {
     }
 
     pub(crate) fn start_with_variables(name: &str, more: &[&str], variables: &[(&str, &str)]) -> Self {
-        let usual = ["--name", name, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "info"];
+        let usual = ["--name", name, "--log", "info"];
+        let state = TempDir::new().unwrap();
         let mut command = binary(&usual);
+        command.env("XDG_STATE_HOME", state.path());
+        for port in ["--listen", "--http"] {
+            if !more.iter().any(|option| option.split('=').next() == Some(port)) {
+                command.args([port, "127.0.0.1:0"]);
+            }
+        }
+        if !more.iter().any(|option| option.starts_with("--join")) {
+            command.env("RUMORMILL_EXPECT_MEMBERS", "1");
+        }
         let mut process = command.args(more).envs(variables.iter().copied()).stderr(Stdio::piped()).spawn().unwrap();
 
         // The log is drained so that the node never blocks on it.
@@ -142,7 +155,12 @@ impl Node {
                 http = words.find_map(|word| word.split_once("://")?.1.parse().ok());
             }
         }
-        Self { process, gossip: gossip.unwrap(), http: http.unwrap(), redis, log: lines.into() }
+        Self { process, gossip: gossip.unwrap(), http: http.unwrap(), redis, log: lines.into(), _state: state }
+    }
+
+    /// Waits for a line of the log with this text.
+    pub(crate) fn await_log(&self, text: &str) {
+        until(text, || self.log.lock().unwrap().try_iter().any(|line| line.contains(text)));
     }
 
     /// The option that makes another node join this one.

@@ -92,7 +92,7 @@ def main() -> int:
     parser.add_argument("commands", nargs="*", metavar="COMMAND")
     parser.add_argument("--bin", type=Path, default=ROOT / "target/release/rumormill-net")
     args = parser.parse_args()
-    rumormill = Product(RUMORMILL, str(args.bin.resolve()), ("--redis-local-nx", "*", "--redis-scripts"))
+    rumormill = Product(RUMORMILL, str(args.bin.resolve()), ("--redis-local-nx", "*"))
     ratios = []
     for size, cases in ((10, OTHERS), (10, SIZED), (100_000, SIZED)):
         with run_server(Product(REDIS, "redis-server")) as redis, run_server(rumormill) as node:

@@ -97,7 +97,7 @@ def main() -> None:
     parser.add_argument("--setups", nargs="+", choices=SETUPS, default=SETUPS)
     parser.add_argument("--shapes", nargs="+", choices=list(SHAPES), default=list(SHAPES))
     args = parser.parse_args()
-    node = Product(RUMORMILL, str(args.bin.resolve()), ("--max-memory", "256MiB", "--redis-scripts"))
+    node = Product(RUMORMILL, str(args.bin.resolve()), ("--max-memory", "256MiB"))
     valkey = Product(VALKEY, str(args.valkey.resolve()), ("--maxmemory", "256mb"))
     for setup in args.setups:
         print(f"{setup:14}{RUMORMILL:>10}{VALKEY:>10}{'ratio':>8}")

@@ -17,6 +17,13 @@ from client import TIMEOUT_S, Client, ErrorReply, Failure
 RUMORMILL, REDIS, VALKEY = "rumormill", "Redis", "Valkey"
 POLL_INTERVAL_S = 0.01
 SECRET = secrets.token_hex(32)
+# A node executes its own clients' commands, in memory, and may be alone. `Product.options` override these.
+NODE_VARIABLES = {
+    "RUMORMILL_SECRET": SECRET,
+    "RUMORMILL_DATA_DIR": "off",
+    "RUMORMILL_REDIS_PRIMARY": "off",
+    "RUMORMILL_EXPECT_MEMBERS": "1",
+}
 
 
 @dataclass(frozen=True)
@@ -100,7 +107,7 @@ def run_server(
     ports = free_ports()
     name = name or f"n{ports[0]}"
     environment = {key: value for key, value in os.environ.items() if not key.startswith("RUMORMILL_")}
-    environment["RUMORMILL_SECRET"] = SECRET
+    environment |= NODE_VARIABLES
     with tempfile.TemporaryDirectory(prefix="rumormill-comparison-") as directory:
         if product.name == RUMORMILL:
             options = rumormill_options(name, ports, directory if is_durable else None, primary)
