@@ -233,7 +233,10 @@ fn concurrent_imports_at_two_nodes_count_once() {
 
 #[test]
 fn export_import_and_watches_wait_until_the_node_has_caught_up() {
-    let one = Node::start("n1", &["--expect-members", "2"]);
+    // An empty node would refuse even `--stale`.
+    let folder = Folder::new("not-caught-up");
+    assert_eq!(Node::start("n1", &["--data-dir", &folder.at("")]).status("PUT", "/keys/early", "1"), 200);
+    let one = Node::start("n1", &["--data-dir", &folder.at(""), "--expect-members", "2"]);
 
     let mut watch = one.connect();
     write!(watch, "GET /keys?watch HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
@@ -244,7 +247,7 @@ fn export_import_and_watches_wait_until_the_node_has_caught_up() {
     let export = spawn(&one, &["export"], "");
     assert!(ctl(&one, &["export", "--wait", "100ms"]).contains("has not caught up"));
     assert!(ctl_with(&one, &["import", "--wait", "0"], r#"{"key":"b","value":1}"#).contains("Nothing was changed"));
-    assert_eq!(ctl(&one, &["export", "--stale"]).lines().count(), 1);
+    assert!(ctl(&one, &["export", "--stale"]).contains("early"));
     assert_eq!(one.status("PUT", "/keys/late", "1"), 200);
 
     let _two = Node::start("n2", &[&one.join("n1")]);

@@ -130,7 +130,8 @@ fn long_lists_and_backups_are_complete() {
 #[test]
 fn a_repeatedly_interrupted_watch_misses_no_change() {
     const CHANGES: usize = 5_000;
-    let node = Node::start("n1", &[]);
+    // With a disk, the writes of one key that are synced together are one change.
+    let node = Node::start("n1", &["--data-dir=off"]);
     node.ask("PUT", "/keys/w/first", "0");
     node.ask("PUT", "/keys/other", "0");
 

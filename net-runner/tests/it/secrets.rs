@@ -176,7 +176,7 @@ fn effective_options_are_shown_with_their_origin() {
     assert_eq!(option("max-memory"), is("1GiB", "default"));
     assert_eq!(option("gossip-interval-ms"), is("adaptive", "default"));
     assert_eq!(option("forget-after"), is("never remove them", "default"));
-    assert_eq!(option("tokens-file"), is("none", "default"));
+    assert_eq!(option("socket"), is("none", "default"));
 
     let line = r#"{"src":"c1","dest":"n1","body":{"type":"configure","msg_id":1,"fanout":7}}"#;
     node.answers(&[("POST", "/lines", line, 200, "configure_ok")]);
