@@ -288,7 +288,7 @@ impl Context<'_, '_> {
         Err(Error::fixed(
             "ERR NX and GETDEL check only this node, as do commands that pop, move or edit a value. Two nodes can both \
              grant a lock or redeem a token, and an edit can be lost. If that is harmless for this key, allow it with \
-             --redis-local-nx PATTERN. Otherwise use --redis-primary",
+             --redis-local-nx PATTERN. Otherwise remove --redis-primary off",
         )
         .caused_by(Cause::Refused))
     }

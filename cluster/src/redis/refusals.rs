@@ -39,7 +39,7 @@ const REFUSALS: &[(&str, &str)] = &[
         "dump restore migrate save bgsave bgrewriteaof lastsave",
         "the formats of Redis are not implemented. Use `rumormill-net ctl export` and `ctl import`",
     ),
-    ("function fcall fcall_ro", "functions are not implemented. Use EVAL, with --redis-scripts"),
+    ("function fcall fcall_ro", "functions are not implemented. Use EVAL"),
     ("acl", "access is controlled by the tokens of --tokens-file"),
     ("monitor", "it is not implemented. Use SLOWLOG and INFO commandstats"),
     ("shutdown", "stop the process with SIGTERM"),

@@ -37,7 +37,7 @@ pub(super) static GROUPS: &[Group] = &[
     Group { title: "transactions", name: "transactions", commands: TRANSACTIONS },
     Group { title: "connection", name: "connection", commands: CONNECTION },
     Group { title: "server", name: "server", commands: SERVER },
-    Group { title: "with `--redis-scripts`", name: "scripting", commands: SCRIPTS },
+    Group { title: "scripts", name: "scripting", commands: SCRIPTS },
 ];
 
 // The arguments of `run` are the name, the class, the arity, the positions of the keys, and the handler. As in Redis,
@@ -292,7 +292,7 @@ pub(super) fn lookup(name: &[u8]) -> Option<&'static Command> {
 
 fn script(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let Some(interpreter) = &cx.shared.interpreter else {
-        let disabled = "ERR scripts are disabled; start the node with --redis-scripts, or use MULTI and EXEC";
+        let disabled = "ERR scripts are disabled; start the node without --redis-scripts=false, or use MULTI and EXEC";
         return Err(Error::fixed(disabled).caused_by(Cause::Refused));
     };
     interpreter.run(cx, args)

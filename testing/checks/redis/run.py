@@ -34,7 +34,7 @@ GATE_SEEDS = 20
 STEPS_PER_SEED = 300
 COMMANDS_SHOWN = 12
 # Rows of the command table in docs/reference/redis.md whose replies describe the server, or which need a script.
-UNCOMPARED_ROWS = ("transactions", "connection", "server", "with `--redis-scripts`")
+UNCOMPARED_ROWS = ("transactions", "connection", "server", "scripts")
 
 
 def documented_commands() -> set[str]:
@@ -89,11 +89,13 @@ def main() -> None:
         sys.exit("docs/reference/redis.md has no table of commands")
     if missing := documented - covered_commands() - COVERED - PUBSUB_COMMANDS:
         sys.exit(f"commands.py has no template for {', '.join(sorted(missing))}, which docs/reference/redis.md lists")
-    rumormill = Product(RUMORMILL, str(options.program.resolve()), ("--redis-local-nx", "*", "--redis-scripts"))
+    # The durable node has the default mode, and the diskless one covers the other.
+    rumormill = Product(RUMORMILL, str(options.program.resolve()), ("--redis-primary", "majority"))
+    local = Product(RUMORMILL, rumormill.program, ("--redis-local-nx", "*"))
     commands = 0
     with (
         run_server(Product(REDIS, "redis-server")) as redis,
-        run_server(rumormill) as diskless,
+        run_server(local) as diskless,
         run_server(rumormill, is_durable=True) as durable,
     ):
         for seed in range(options.first, options.first + options.seeds):
