@@ -8,7 +8,6 @@ x-node: &node
     dockerfile: deploy/Containerfile
   environment:
     RUMORMILL_JOIN: n1,n2,n3
-    RUMORMILL_DATA_DIR: /data
     RUMORMILL_HTTP: 0.0.0.0:7118
     RUMORMILL_REDIS: 0.0.0.0:6379
     RUMORMILL_SECRET_FILE: /run/secrets/secret

@@ -3,8 +3,6 @@ kind: Service
 metadata:
   name: rumormill-redis
 spec:
-  # Every Pod leads to the primary.
-  sessionAffinity: None
   ports:
     - name: redis
       port: 6379

@@ -18,7 +18,7 @@ kind: Service
 metadata:
   name: rumormill
 spec:
-  # Reads are local, so a client reads its own writes only on the same Pod.
+  # HTTP reads are local, so a client reads its own writes only on the same Pod.
   sessionAffinity: ClientIP
   ports:
     - name: http
@@ -30,8 +30,7 @@ kind: Service
 metadata:
   name: rumormill-redis
 spec:
-  # Keeps all connections of a client's pool on one Pod.
-  sessionAffinity: ClientIP
+  # Every Pod leads to the primary, so clients need no affinity.
   ports:
     - name: redis
       port: 6379

@@ -6,7 +6,7 @@ spec:
   replicas: 3
   serviceName: rumormill-peers
   # With Parallel, a rollout would stop a Pod while one with a lower ordinal is down. The first Pod must therefore be
-  # able to become ready alone: do not set RUMORMILL_EXPECT_MEMBERS.
+  # able to become ready alone: set RUMORMILL_EXPECT_MEMBERS only with one replica, to "1".
   podManagementPolicy: OrderedReady
   # Lets proxies learn of a restarted Pod before a rollout stops the next one.
   minReadySeconds: 5
@@ -56,8 +56,6 @@ spec:
             # Removes the members that remain after scaling down.
             - name: RUMORMILL_FORGET_AFTER
               value: 5m
-            - name: RUMORMILL_DATA_DIR
-              value: /data
             # Both address families, so that the Pod works in IPv4, IPv6 and dual-stack clusters.
             - name: RUMORMILL_LISTEN
               value: "0.0.0.0:7117,[::]:7117"
@@ -111,6 +109,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # /ready waits until a new Pod is a voter. With /ready?redis, the first Pod of a restarted cluster would wait
+          # for a majority, and the others for the first Pod.
           readinessProbe:
             httpGet:
               path: /ready
