@@ -16,7 +16,7 @@ use crate::status::Status;
 
 /// The size limit of a key, field or member with the default budget or a larger one.
 pub const NAME_BYTES_MAX: usize = name_bytes_max(VALUE_BYTES_MAX);
-/// The log and the messages repeat the key of a collection for each member, and an export names it in a URL.
+/// The log and the messages repeat the key of a collection for each member, and a list of its entries names it in a URL.
 pub(super) const COLLECTION_KEY_BYTES_MAX: usize = crate::replica::NAME_BYTES_MAX;
 /// Messages between nodes have two bytes for this length.
 pub(super) const CHANNEL_BYTES_MAX: usize = u16::MAX as usize;
