@@ -138,21 +138,29 @@ fn a_write_or_deletion_after_a_restart_replaces_every_older_value() {
     });
 }
 
-/// The sensor learns the gateway's whole view from the first answer, and the gateway keeps the frontiers that the
-/// previous start has reported. Short messages have only a part of the digest.
+/// The sensor hears the gateway's push first. That short message shows only its rows, so it raises its incarnation to
+/// that of its previous start, which has continued a row. The gateway sees no restart, and keeps that start's frontiers.
 #[test]
 fn a_sensor_that_repeats_the_number_of_a_start_without_a_row_catches_up_with_its_only_peer() {
     let mut fleet = Fleet::<Tiny> { is_compact: false, ..Fleet::new(2, 0.0, 0) };
     fleet.start(GATEWAY, 1);
-    for start in 1..=WAKINGS {
-        fleet.wake_for(start, Change::Add(1));
+    let mut most_raises = 0;
+
+    for waking in 1..=WAKINGS {
+        fleet.update(GATEWAY, write(0)).unwrap();
+        let push_us = fleet.radio.now_us();
+        fleet.start(SENSOR, 0);
+        fleet.until(|sensor, now| sensor.update(now, write(waking)).is_ok());
+        fleet.until(|sensor, now| sensor.may_power_down(now, STAY_ON));
+
+        assert!(fleet.radio.now_us() - push_us < MINUTE_MS * 1_000, "the polls should not run out");
+        assert_eq!(fleet.value(GATEWAY), Some(Value::Int(waking)));
+        most_raises = most_raises.max(fleet.radio.node(SENSOR).stats().sessions_taken);
+        fleet.radio.crash(SENSOR);
+        fleet.radio.run_for_ms(MINUTE_MS);
     }
 
-    fleet.start(SENSOR, WAKINGS);
-    fleet.until(|sensor, now| sensor.may_overwrite(now, STAY_ON));
-
-    assert_eq!(fleet.radio.node(SENSOR).store().counter.value(), WAKINGS.into());
-    assert_eq!(fleet.radio.node(SENSOR).incarnation(), WAKINGS as u64 + 1);
+    assert_eq!(most_raises, 2, "some start should have repeated a number");
 }
 
 #[test]
