@@ -16,7 +16,7 @@ use super::buffers::Output;
 use super::problem::{Problem, UNAVAILABLE};
 use super::request::{Parameters, parameters};
 use super::response::UNBUFFERED;
-use super::{App, Reply};
+use super::{App, Reply, queue};
 use crate::handle::Access;
 use crate::keyspace::STEP_BYTES;
 pub use crate::keyspace::export::record::{Frame, HEADER_BYTES, Lengths, MEDIA_TYPE, Record};
@@ -29,7 +29,7 @@ const MEMORY_WAITS_MAX: usize = 6;
 struct Export {
     app: App,
     ticket: Ticket,
-    /// The memory of the chunk that the server is sending.
+    /// The memory of the latest chunk, until the queue has it.
     output: Output,
     started_at: Instant,
     /// The same moment on the client's clock.
@@ -68,18 +68,27 @@ impl Export {
         Ok(chunk)
     }
 
-    /// The next part of the body, and the export unless that part is the last.
-    async fn next(mut self) -> (Vec<u8>, Option<Self>) {
-        let mut records = Vec::new();
-        match self.step().await {
-            Ok(Chunk { records, is_last: false }) => return (records, Some(self)),
-            Ok(chunk) => {
-                records = chunk.records;
+    /// Runs until the export has ended, or the client has gone. A slow client delays the next step.
+    async fn run(mut self, to: queue::Sender<Vec<u8>>) -> Option<()> {
+        loop {
+            let Chunk { mut records, is_last } = match self.step().await {
+                Ok(chunk) => chunk,
+                Err(why) => {
+                    let mut records = Vec::new();
+                    Record::Aborted(&why).append_to(&[], &mut records);
+                    return to.send(records, 0).await;
+                }
+            };
+            if is_last {
                 Record::End { was_caught_up: self.was_caught_up }.append_to(&[], &mut records);
             }
-            Err(why) => Record::Aborted(&why).append_to(&[], &mut records),
+
+            let bytes = records.len();
+            to.send(records, bytes).await?;
+            if is_last {
+                return Some(());
+            }
         }
-        (records, None)
     }
 }
 
@@ -100,11 +109,14 @@ pub(super) async fn export(State(app): State<App>, Query(query): Parameters) -> 
         ..Problem::coded(UNAVAILABLE, "the memory for exports is in use; retry when another export has ended")
     })?;
 
-    // A step runs only when the server asks for more, so a slow client is not buffered for.
+    // The steps need a task of their own. The server polls a body again without waiting, which would undo the yield
+    // after each step, and keep the runtime from polling the other clients' sockets.
+    let (sender, receiver) = queue::channel(1, STEP_BYTES as u32, &app.handle.status().pools.clients);
+    let runtime = app.handle.0.runtime.clone();
     let export = Export { output: Output::new(&app), app, ticket, started_at, started_unix_ms, was_caught_up };
-    let chunks = stream::unfold(Some(export), async |export| {
-        let (records, export) = export?.next().await;
-        Some((Ok::<_, Infallible>(records), export))
-    });
+    runtime.spawn(export.run(sender));
+
+    let chunks =
+        stream::unfold(receiver, async |mut receiver| Some((Ok::<_, Infallible>(receiver.recv().await?), receiver)));
     Ok((UNBUFFERED, [(CONTENT_TYPE, MEDIA_TYPE)], Body::from_stream(chunks)).into_response())
 }
