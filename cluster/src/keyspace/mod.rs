@@ -11,7 +11,7 @@ mod budget;
 mod census;
 mod changelog;
 mod entry;
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the HTTP API exports"))]
+#[cfg_attr(not(feature = "http"), allow(dead_code, unreachable_pub, reason = "only the HTTP API exports"))]
 pub(crate) mod export;
 mod index;
 pub(crate) mod json;
