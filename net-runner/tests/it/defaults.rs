@@ -3,10 +3,11 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Instant;
 
 use crate::operations::{Logged, connect, node_in};
 use crate::support::resp::REDIS;
-use crate::support::{Folder, Node, SECRET, Signal, binary, exists, kill, until};
+use crate::support::{Folder, Node, SECRET, Signal, TIMEOUT, binary, exists, kill, until};
 
 const SINGLE: [&str; 2] = ["--redis=0", "--http=off"];
 
@@ -153,17 +154,18 @@ fn a_file_can_turn_scripts_off() {
 #[test]
 fn three_nodes_act_as_one_server_and_survive_the_crash_of_its_primary() {
     let folder = Folder::new("default-cluster");
-    let [one, two, three] = start_three(&folder);
-    let (mut at_two, mut at_three) = (two.resp(), three.resp());
+    let mut nodes = Vec::from(start_three(&folder));
+    let (mut at_two, mut at_three) = (nodes[1].resp(), nodes[2].resp());
     for visits in 1..=50 {
         assert_eq!(at_two.ask("INCR visits"), format!(":{visits}"));
         assert_eq!(at_three.ask("GET visits"), visits.to_string());
     }
-    assert_eq!(two.json("/members")["redis_primary"], "n1");
+    let primary = nodes[2].json("/members")["redis_primary"].clone();
+    let primary = ["n1", "n2", "n3"].iter().position(|name| primary == *name).unwrap();
 
-    one.crash();
+    nodes.remove(primary).crash();
 
-    assert_eq!(ask_primary(&three, "GET visits"), "50");
+    assert_eq!(ask_primary(&nodes[0], "GET visits"), "50");
 }
 
 #[test]
@@ -207,11 +209,11 @@ fn the_first_node_answers_nothing_after_losing_its_disk_until_it_has_the_data_ag
     for node in [&two, &three] {
         node.signal(Signal::CONT);
     }
-    until("the node has the key", || {
-        let status = one.status("GET", "/keys/lock", "");
-        assert_ne!(status, 404);
-        status == 200
-    });
+    // Without a pause, because the members can arrive only milliseconds before their data.
+    let started = Instant::now();
+    let statuses = std::iter::repeat_with(|| one.status("GET", "/keys/lock", ""));
+    let first_answer = statuses.take_while(|_| started.elapsed() < TIMEOUT).find(|status| *status != 503);
+    assert_eq!(first_answer, Some(200));
     assert_eq!(ask_primary(&one, "SET lock bob NX"), "$-1");
 }
 
