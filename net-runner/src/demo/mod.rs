@@ -24,6 +24,8 @@ pub use node::NODE;
 
 /// The pause between steps. It lets a person follow along, and lets gossip go quiet as it would between typed commands.
 const PAUSE: Duration = Duration::from_millis(500);
+/// What `ctl ready` prints for a ready node.
+const READY: &str = "the node has caught up and accepts writes";
 
 /// Demonstrates a cluster of three local nodes, one of which is killed and restarted
 #[derive(Debug, Parser)]
@@ -107,19 +109,20 @@ async fn run_steps<'f>(folder: &'f Folder, ports: &Ports, program: &str) -> Resu
     show_start(&n1)?;
     let mut n2 = Node::start(folder, "n2", ports.nodes[1], Some(&n1))?;
     show_start(&n2)?;
+    print("n1 is empty, so it first waits 5 s for a cluster that may already have its data.\n")?;
+    // Each node answers first, so that an error has the log of the node that failed to start.
+    n1.await_ctl("health", "").await?;
+    // One of these two becomes the primary, so that killing n3 does not pause the demo for an election.
+    n2.await_ctl("ready", READY).await?;
     let mut n3 = Node::start(folder, "n3", ports.nodes[2], Some(&n1))?;
     show_start(&n3)?;
-    print("n1 is empty, so it first waits 5 s for a cluster that may already have its data.\n")?;
-    // n1 cannot be one of three if another node has failed to start, so the error would have the wrong log.
-    for node in [&mut n1, &mut n2, &mut n3] {
-        node.await_ctl("health", "").await?;
-    }
+    n3.await_ctl("health", "").await?;
     for node in [&mut n1, &mut n2, &mut n3] {
         node.await_ctl("health", "the node is one of 3 members").await?;
     }
     // A node is ready once it is a voter. Only then do the other two suffice for a write.
     for node in [&mut n1, &mut n2, &mut n3] {
-        node.await_ctl("ready", "the node has caught up and accepts writes").await?;
+        node.await_ctl("ready", READY).await?;
     }
     let [p1, p2, p3] = [&n1, &n2, &n3].map(|node| node.at.redis.port());
     print(&format!("They formed a cluster in {}. Redis ports: n1 {p1}, n2 {p2}, n3 {p3}.\n", since(started)))?;
@@ -144,7 +147,7 @@ async fn run_steps<'f>(folder: &'f Folder, ports: &Ports, program: &str) -> Resu
     let started = Instant::now();
     n3.restart()?;
     show_start(&n3)?;
-    n3.await_ctl("ready", "the node has caught up and accepts writes").await?;
+    n3.await_ctl("ready", READY).await?;
     run(&n3, "GET session:42").await?;
     run(&n3, "GET visits").await?;
     run(&n3, "HGET user:ada plan").await?;
