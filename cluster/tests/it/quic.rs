@@ -41,7 +41,7 @@ async fn a_leave_that_times_out_frees_its_port_and_ends_its_tasks() {
     let leaver = joined(on_quic("leaver", address).join([format!("small@{}", small.local_addr())])).await;
     // The peer cannot store this many keys, so it never confirms the hand-over.
     for key in 0..200 {
-        leaver.map::<u8>("map").insert(&key.to_string(), &1).await.unwrap();
+        leaver.map::<u8>("map").insert(&key.to_string(), &1).copies(1).await.unwrap();
     }
 
     assert!(matches!(leaver.leave().await, Err(Error::Unconfirmed { .. })));
