@@ -73,7 +73,7 @@ impl Error {
     pub(super) const MATCH_TOO_SLOW: Self =
         exceeded("ERR matching a name with the patterns takes too long; use shorter or fewer patterns");
     pub(super) const TIMED_OUT: Self = exceeded(
-        "ERR the time limit is 5 s, or 1 s for a script with --redis-primary, and nothing was changed; split the work",
+        "ERR the time limit is 5 s, or 1 s for a script on a primary, and nothing was changed; split the work",
     );
     pub(super) const SCRIPT_TOO_LARGE: Self = exceeded("ERR a script may have 256 KiB; pass data as arguments");
     pub(super) const SCRIPT_CACHE_FULL: Self =
