@@ -9,7 +9,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
 import redis  # type: ignore
 from redis.backoff import NoBackoff  # type: ignore
@@ -106,7 +106,7 @@ class Group:
     def primary(self) -> str:
         return until("a primary", self.locate)
 
-    def __enter__(self) -> "Group":
+    def __enter__(self) -> Self:
         try:
             self.start(HOSTS)
         except BaseException:

@@ -22,8 +22,8 @@ def set_rate(host: str, clients: int, depth: int, requests: int) -> float:
 
 
 def put_rate(host: str, clients: int, requests: int, body: Path) -> float:
-    options = ["-k", "-c", str(clients), "-n", str(requests), "-u", str(body), "-H", f"Authorization: Bearer {PASSWORD}"]
-    report = subprocess.check_output(["ab", "-q", *options, f"http://{host}:7118/keys/key"], text=True)
+    command = [*f"ab -q -k -c {clients} -n {requests} -u {body} -H".split(), f"Authorization: Bearer {PASSWORD}"]
+    report = subprocess.check_output([*command, f"http://{host}:7118/keys/key"], text=True)
     assert "Non-2xx" not in report, report
     return float(re.findall(r"Requests per second: +(\S+)", report)[0])
 
@@ -42,7 +42,8 @@ def compare_writes(folder: Callable[[], Path], program: Path, runs: int) -> None
         with Nodes(folder(), program) as nodes:
             for place, host in [("primary", nodes.primary()), ("follower", follower(nodes))]:
                 for title, clients, depth, requests in LOADS:
-                    rates.setdefault(f"{title}: SET at the {place}", []).append(set_rate(host, clients, depth, requests))
+                    rate = set_rate(host, clients, depth, requests)
+                    rates.setdefault(f"{title}: SET at the {place}", []).append(rate)
                     if depth == 1:
                         rate = put_rate(host, clients, requests, body)
                         rates.setdefault(f"{title}: PUT at the {place}", []).append(rate)

@@ -330,9 +330,9 @@ fn planned_stops_and_departures_discard_nothing() {
         world.node(primary).supervisor.drain();
         run_until(&mut world, &|world| world.primaries().iter().any(|at| *at != primary));
         if turn < 4 {
-            world.terminate(primary)
+            world.terminate(primary);
         } else {
-            world.leave_and_stop(primary)
+            world.leave_and_stop(primary);
         }
         run_until(&mut world, &|world| world.processes[primary].is_none());
         if turn < 4 {

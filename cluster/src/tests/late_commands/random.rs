@@ -104,7 +104,7 @@ impl Nemesis {
 
     /// Hits half of the fetches directly after their start.
     fn disturb_fetches(&mut self, world: &mut World) {
-        for at in 0..NAMES.len() {
+        for (at, name) in NAMES.into_iter().enumerate() {
             let is_refetching = world.is_refetching(at);
             let has_started = is_refetching && !self.was_refetching[at];
             self.was_refetching[at] = is_refetching;
@@ -121,7 +121,7 @@ impl Nemesis {
                 2 => self.crash(world, target, true),
                 3 => Self::fill_disk(world, at),
                 4 => drop(self.isolate_primary(world)),
-                5 => world.cluster.network.set_bandwidth(key(NAMES[at]), SLOW),
+                5 => world.cluster.network.set_bandwidth(key(name), SLOW),
                 _ => {}
             }
         }
