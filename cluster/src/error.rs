@@ -15,8 +15,8 @@ use tracing::Span;
 /// Each kind of unobserved error is logged at most once in this interval.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-pub(crate) const NO_MAJORITY: &str = "this node reaches no Redis primary, so no majority of the voters can store the \
-                                      write; retry, or use another node";
+pub(crate) const NO_MAJORITY: &str = "this node reaches no Redis primary, so no majority of the voters can store a \
+                                      write; retry, use another node, or start a member that has --redis";
 
 /// Why an operation failed. A failed write may still have been applied, unless [`Error::nothing_changed`] is true.
 #[derive(Clone, Debug)]

@@ -477,8 +477,14 @@ impl Handle {
         let full_disks = self.status().process().election.full_disks.clone();
         let clock_ahead_s = self.status().peers().clock_ahead_s;
         let awaits_second_member = self.status().peers().awaits_second_member;
-        let caveat =
-            if awaits_second_member { Some(AWAITS_SECOND_MEMBER) } else { self.status().is_in_pair().then_some(PAIR) };
+        let lacks_majority = self.status().replica().lacks_majority;
+        let caveat = if awaits_second_member {
+            Some(AWAITS_SECOND_MEMBER)
+        } else if self.status().is_in_pair() {
+            Some(PAIR)
+        } else {
+            lacks_majority.then_some(crate::error::NO_MAJORITY)
+        };
         Health { problem, members, clock_ahead_s, throttled_by, full_disks, caveat }
     }
 

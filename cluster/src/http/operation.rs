@@ -94,6 +94,7 @@ pub(super) async fn ready(State(app): State<App>, Query(query): Parameters) -> R
             Ok(detail.to_owned())
         }
         Ok(()) if let Some(disks) = app.handle.status().process().election.full_disks.clone() => Ok(disks),
+        Ok(()) if app.handle.status().replica().lacks_majority => Ok(crate::error::NO_MAJORITY.to_owned()),
         Ok(()) => Ok("the node has caught up and accepts writes".to_owned()),
         Err(why) => Err(why.to_string()),
     };

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill_core::Member;
 use rumormill_core::replicated::{Status as Membership, evicted_incarnation};
 use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Now};
 use tokio::time::Instant;
 
 use super::Quorum;
@@ -13,10 +13,12 @@ use super::leader::OwnLine;
 use super::lineage::{Discard, Progress, Replacement, Verdict};
 use super::wire::{Message, Rows, Seal, frontiers};
 use crate::protocol::stamp::Stamp;
-use crate::status::Peer;
+use crate::status::{CatchUp, Peer};
 
 /// A peer gets at most one seal in this time, because each lists the whole version vector.
 const SEAL_INTERVAL: Duration = Duration::from_millis(100);
+/// Longer than the pause between two rounds of an idle primary.
+const SEAL_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// If a node has left or was removed: the number of that membership entry. Eviction does not count, because both sides
 /// of a partition can evict.
@@ -98,12 +100,30 @@ impl Quorum {
         }
     }
 
+    /// While a new replica gets no rounds, asks the members what their line stores.
+    pub(super) fn request_seals(&mut self) {
+        let is_due = |at: Instant| at.elapsed() >= SEAL_REQUEST_INTERVAL;
+        if !self.lineage.is_incomplete() || !is_due(self.round_at) || !is_due(self.seals_requested_at) {
+            return;
+        }
+
+        self.seals_requested_at = Instant::now();
+        let members = Arc::clone(&self.status.replica().members);
+        for name in members.iter().filter(|name| **name != self.status.name) {
+            self.send(name, &Message::WantSeal);
+        }
+    }
+
     /// Updates the line and the base after any input.
-    pub(super) fn update_line(&mut self, member: &Member<Heap>) {
+    pub(super) fn update_line(&mut self, member: &mut Member<Heap>, now: Now) {
+        let has_caught_up = || self.status.replica().catch_up != CatchUp::Behind;
+        let copied_term =
+            self.lineage.poll_copy(member, now, |member| has_caught_up() && member.deletion_stats().holes == 0);
+
         let progress = Progress {
             voters: &self.record.voters,
             led: self.leader.as_ref().and_then(|leader| leader.line.as_ref()),
-            stored_term: self.follower.stored_term(),
+            stored_term: copied_term.or(self.follower.stored_term()),
             // A second replica in memory would exceed the budget.
             can_keep_both: self.saver.folder().is_some() && !self.status.replica().is_disk_full,
         };
@@ -113,11 +133,11 @@ impl Quorum {
         }
 
         let (status, voters) = (&self.status, &self.record.voters);
-        self.lineage.restore_if(|own_base| {
+        self.lineage.restore_if(|term| {
             let peers = status.peers();
             let connected = |name: &str| peers.peers.get(name).filter(|peer| peer.is_connected);
             let base_of = |peer: &Peer| Some(peer.metadata.as_ref()?.ballot.as_ref()?.standing.as_ref()?.base);
-            let has_source = peers.peers.values().any(|peer| peer.is_connected && base_of(peer) > Some(own_base));
+            let has_source = peers.peers.values().any(|peer| peer.is_connected && base_of(peer) >= Some(term));
             !has_source && voters.has_quorum(|name| name == &*status.name || connected(name).is_some(), |_| None)
         });
     }

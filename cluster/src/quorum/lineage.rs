@@ -12,13 +12,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill_core::Member;
 use rumormill_core::causality::Row;
 use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Now};
 use tokio::time::Instant;
 
 use super::line::{Descent, Line};
-use super::wire::{Rows, Seal, frontiers};
+use super::wire::{Rows, Seal, frontiers, stores};
 use crate::protocol::ballot::{Frontiers, Voters};
 use crate::protocol::stamp::{LineId, Stamp};
 
@@ -63,6 +63,15 @@ struct Fetch {
     spared_at: Instant,
 }
 
+/// How a new replica becomes complete while no primary sends rounds. This node may be the only one that can lead.
+#[derive(Debug)]
+enum Copy {
+    /// A member with the base of this line stores these changes.
+    Arriving(Frontiers),
+    /// The result of [`Member::save_now`].
+    Saving(u64),
+}
+
 /// What a member knows about its circumstances when it updates its line.
 #[derive(Clone, Copy)]
 pub(super) struct Progress<'a> {
@@ -83,6 +92,7 @@ pub(super) struct Lineage {
     fetch: Option<Fetch>,
     /// The replica is new, and has not stored a round yet.
     is_incomplete: bool,
+    copy: Option<Copy>,
     /// The replica has no command of its line's primary with a higher sequence number. That node's other changes, such
     /// as HTTP writes after a hand-over, may arrive late without harm.
     commands: u64,
@@ -101,6 +111,7 @@ impl Lineage {
             descent,
             fetch: None,
             is_incomplete: false,
+            copy: None,
             commands: UNKNOWN,
             own_commands: 0,
             void: 0..0,
@@ -125,6 +136,7 @@ impl Lineage {
     fn set_line(&mut self, line: Line) {
         if self.line().is_some_and(|own| own.id != line.id) {
             self.outdated.clear();
+            self.copy = None;
         }
         match &mut self.fetch {
             Some(fetch) => fetch.line = line,
@@ -205,6 +217,13 @@ impl Lineage {
 
     /// Rule *Seal*. Returns whether the seal is of a later line, so that all earlier terms have ended.
     pub(super) fn receive_seal(&mut self, from: &Arc<str>, seal: Seal, member: &Member<Heap>) -> bool {
+        // Another member with this node's base need not have all the acknowledged writes of that term.
+        let is_own_line = self.line().is_some_and(|own| own.id == seal.line.id);
+        let supersedes_old = is_own_line && seal.line.id.term > self.descent.base;
+        if supersedes_old && self.is_incomplete && !matches!(self.copy, Some(Copy::Saving(_))) {
+            self.copy = Some(Copy::Arriving(seal.frontiers));
+            return false;
+        }
         if !self.precedes(seal.line.id) || self.void.contains(&seal.line.id.term) {
             return false;
         }
@@ -215,6 +234,21 @@ impl Lineage {
             self.advance_to(seal.line);
         }
         true
+    }
+
+    /// Returns the term of this line once the replica durably stores all that a seal of that line has listed, which
+    /// includes a round. `is_whole` returns whether no entry is missing that the version vector covers.
+    pub(super) fn poll_copy(
+        &mut self,
+        member: &mut Member<Heap>,
+        now: Now,
+        is_whole: impl FnOnce(&Member<Heap>) -> bool,
+    ) -> Option<u64> {
+        if matches!(self.copy.as_ref()?, Copy::Arriving(sealed) if stores(member, sealed) && is_whole(member)) {
+            self.copy = Some(Copy::Saving(member.save_now(now)));
+        }
+        self.copy.take_if(|copy| matches!(copy, Copy::Saving(ticket) if member.is_saved(*ticket)))?;
+        self.term()
     }
 
     fn has_commands_beyond(&self, sealed: &Frontiers, member: &Member<Heap>) -> bool {
@@ -296,10 +330,12 @@ impl Lineage {
     }
 
     /// Rule *Swap*: asks for the old replica once the voters have needed it for some time. They need it while they
-    /// could elect a primary, and none of them has a higher base than this node.
+    /// could elect a primary, and none of them has the base of the line that is being fetched, whose term `is_needed`
+    /// gets.
     pub(super) fn restore_if(&mut self, is_needed: impl FnOnce(u64) -> bool) {
         let Some(fetch) = &mut self.fetch else { return };
-        if !is_needed(self.descent.base) {
+        // After a return to the old replica's own line, a member with that base need not have all of its writes.
+        if !is_needed(fetch.line.id.term.max(self.descent.base + 1)) {
             fetch.spared_at = Instant::now();
         } else if fetch.spared_at.elapsed() >= RESTORE_TIMEOUT {
             self.due = Some(Replacement::Restore);

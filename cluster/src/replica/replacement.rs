@@ -133,11 +133,14 @@ impl Replica {
     /// Takes the core out, and drops all state that refers to it. The writes that wait for it stay unanswered.
     fn retire_core(&mut self, origin: Origin) -> io::Result<Box<Node<Heap>>> {
         // The settings may have been changed since the start.
+        let config = &mut self.blueprint.options.config;
         if let Some(member) = self.node.member() {
-            self.blueprint.options.config = *member.config();
-            self.blueprint.options.config.incarnation = member.incarnation();
+            // A replica that has returned from memory may not have learned of its successor's incarnation.
+            let incarnation = member.incarnation().max(config.incarnation);
+            *config = *member.config();
+            config.incarnation = incarnation;
         }
-        self.blueprint.options.config.incarnation = self.blueprint.options.config.incarnation.saturating_add(1);
+        config.incarnation = config.incarnation.saturating_add(1);
 
         self.keyspace.suspend();
         self.catch_up.start_over(origin);

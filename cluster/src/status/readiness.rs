@@ -184,7 +184,7 @@ pub struct Health {
     pub(crate) throttled_by: Option<Arc<str>>,
     /// Unlike a `problem`, this leaves the node ready, so that clients can still read.
     pub(crate) full_disks: Option<String>,
-    /// What the number of members means for clients.
+    /// Why the node may refuse clients although it is healthy.
     pub(crate) caveat: Option<&'static str>,
 }
 

@@ -47,10 +47,11 @@ pub(super) struct History {
 }
 
 impl World {
-    /// The term in which a node executes commands.
+    /// The term in which a node executes commands. While full disks leave no majority, a primary serves reads although
+    /// its term may never be confirmed, so they promise nothing.
     fn term(&self, at: usize) -> Option<u64> {
         let process = self.processes[at].as_ref()?.node.handle.status().process();
-        process.election.term_ended.as_ref()?;
+        process.election.term_ended.as_ref().filter(|_| process.election.full_disks.is_none())?;
         Some(process.election.ballot.claim_of(NAMES[at])?.since)
     }
 }

@@ -287,6 +287,52 @@ fn the_old_replicas_return_if_the_successor_is_lost_before_a_majority_has_its_da
 }
 
 #[test]
+fn the_only_member_that_can_lead_completes_its_fetch_without_a_primary() {
+    for disks in [Disks::On, Disks::Off] {
+        let _log = Log::capture();
+        let mut world = World::new(3, disks, 0);
+        world.configure = |config| {
+            if &*config.name == "n3" {
+                config.primary_mode = PrimaryMode::Off;
+            }
+        };
+        world.restart(0..3);
+        world.strand(&[0]);
+        let successor = world.fail_over();
+
+        world.crash(successor);
+        world.block(|_, _| false);
+
+        world.until(30, |world| world.node(0).counts.get(Count::PrimaryDiscarded) == 1 && world.primaries() == [0]);
+        assert_eq!(world.ask(0, "SCARD cart"), ":2");
+        assert_eq!(world.ask(0, "EXISTS late/key"), ":0");
+    }
+}
+
+#[test]
+fn overfull_stores_let_every_interface_delete() {
+    let _log = Log::capture();
+    let mut world = World::new(3, Disks::Off, 0);
+    world.configure = |config| config.core.limits.as_mut().unwrap().keys = 100;
+    world.restart(0..3);
+
+    // Each node executes 80 writes before it learns of the others', which together exceed the limit of 100.
+    world.block(|_, _| true);
+    for number in 0..240 {
+        world.submit(number % 3, set_key(&number.to_string()));
+    }
+    world.run(5);
+    world.heal(3);
+    world.until(40, World::is_settled);
+
+    for at in 0..3 {
+        let (handle, key) = (world.node(at).handle.clone(), Key::new(0, at.to_string().as_bytes()).into_owned());
+        let deletion = world.spawn(at, async move { handle.execute(Op::Remove { key }).await });
+        world.wait_for(deletion).unwrap();
+    }
+}
+
+#[test]
 fn a_disk_without_space_for_two_logs_needs_no_operator() {
     let _log = Log::capture();
     let mut world = World::new(3, Disks::On, 0).start(3);

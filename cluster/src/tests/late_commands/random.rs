@@ -93,7 +93,7 @@ impl Nemesis {
                 world.revive(self.size);
                 self.size += 1;
             }
-            9 | 10 if self.size > 3 && self.may_lose && world.is_settled() => {
+            9 | 10 if self.size > 3 && self.may_lose && world.is_settled() && world.is_running(self.size - 1) => {
                 self.may_lose = false;
                 self.size -= 1;
                 world.leave_and_stop(self.size);
