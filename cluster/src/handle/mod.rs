@@ -407,6 +407,7 @@ impl Handle {
 
     /// Like [`Handle::read_keyspace`], for one step of a long read. It then yields, because the runtime would otherwise
     /// poll the sockets only every few dozen steps.
+    #[cfg(feature = "http")]
     pub(crate) async fn read_step<T: Send + 'static>(
         &self,
         step: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,
