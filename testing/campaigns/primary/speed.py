@@ -70,8 +70,9 @@ def time_return(group: Group, is_back: Callable[[str], bool]) -> float:
     connection.send_command("SET", "late", 1)
     time.sleep(0.5)
     group.stop(old, signal.SIGKILL)
-    heal()
     until("the failover", lambda: group.locate() not in (None, old) and connect(group.primary()).set("after", 1))
+    # The kernel retransmits what a killed process has sent, so an earlier repair would deliver the command.
+    heal()
 
     started = time.monotonic()
     group.launch(old)
