@@ -2,7 +2,7 @@
 """Measures a table of docs/results.md, prints its rows, and optionally draws its plot.
 
 The status is 1 if a run is invalid, or if the default needs 30 messages per operation or more at a rate of at least
-two. `rates` and `sizes` run the lab, which LAB names (target/release/rumormill-lab). compare.py finds regressions.
+two. All jobs but `layouts` run the lab, which LAB names (target/release/rumormill-lab). compare.py finds regressions.
 """
 
 import argparse
@@ -33,6 +33,18 @@ NODES = {
     "Python tree": ["test", "--bin", str(ROOT / "lab/examples/challenges/broadcast_tree.py")],
 }
 LAYOUT_TITLES = {"mesh": "8 in range", "star": "star of 8", "line": "line of 8", "grid": "5 × 5 grid"}
+SWEEP = "sweep --strategies rumor,relay --fanouts 1,2,3 --intervals-ms 50,100,200,350,900,1650"
+# The settings of that sweep which the manual recommends, each with the end of its label.
+RECOMMENDED = {
+    "rumor 1 / 350": "",
+    "rumor 2 / 200": ", the default",
+    "rumor 3 / 50": "",
+    "rumor 3 / 100": "",
+    "relay 100": ", `lan`",
+    "relay 350": ", `low-latency`",
+    "relay 900": ", `balanced`",
+    "relay 1650": ", `low-traffic`",
+}
 Series = dict[str, dict[float, float]]
 
 
@@ -116,14 +128,44 @@ def layouts(options: argparse.Namespace) -> list[str]:
     return []
 
 
+def format_messages(point: Any) -> str:
+    """Returns the mean messages per operation with three digits, as the lab shows them."""
+    mean = point["messages_per_op"]["mean"]
+    return f"{mean:.2f}" if mean < 9.995 else f"{mean:.1f}"
+
+
+def tuning(options: argparse.Namespace) -> list[str]:
+    """Messages and latency by strategy, fanout and interval: means of the runs, and maxima of the worst."""
+    with tempfile.TemporaryDirectory() as folder:
+        arguments = [*SWEEP.split(), "--seeds", str(options.seeds), "--results", folder]
+        subprocess.run([LAB, *arguments], check=True, stdout=subprocess.DEVNULL)
+        points = json.loads(next(Path(folder).glob("*/sweep.json")).read_text())["points"]
+
+    calm_points = [point for point in points if point["condition"] == "calm"]
+    partitioned_points = [point for point in points if point["condition"] == "partition"]
+    for calm, partitioned in zip(calm_points, partitioned_points, strict=True):
+        fanout = f"{calm['fanout']} / " if calm["strategy"] == "rumor" else ""
+        setting = f"{calm['strategy']} {fanout}{calm['interval_ms']}"
+        if setting not in RECOMMENDED:
+            continue
+
+        cells = [setting + RECOMMENDED[setting], format_messages(calm)]
+        for kind in ("true", "stable"):
+            cells += [f"{calm[f'{kind}_median_ms']['mean']:,.0f}", f"{calm[f'{kind}_max_ms']['max']:,.0f}"]
+        cells += [format_messages(partitioned), f"{partitioned['catch_up_ms']['max']:,.0f}"]
+        print_row(*cells, ", ".join(calm["limits_kept"]))
+    return []
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     tables = parser.add_subparsers(required=True)
-    for measure, seeds in [(rates, 4), (sizes, 3), (layouts, 10)]:
+    for measure, seeds in [(rates, 4), (sizes, 3), (layouts, 10), (tuning, 3)]:
         table = tables.add_parser(measure.__name__, help=measure.__doc__)
         table.set_defaults(measure=measure)
         table.add_argument("--seeds", type=int, default=seeds)
-        table.add_argument("--plot", type=Path, metavar="FILE", help="also measure any alternatives, and draw all")
+        if measure is not tuning:
+            table.add_argument("--plot", type=Path, metavar="FILE", help="also measure any alternatives, and draw all")
     tables.choices["rates"].add_argument("--rates", type=int, nargs="+", default=[1, 2, 3, 5, 10, 15, 20, 30])
     tables.choices["sizes"].add_argument("--nodes", type=int, nargs="+", default=[5, 25, 100, 250])
     options = parser.parse_args()
