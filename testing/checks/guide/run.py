@@ -5,7 +5,8 @@ Each page runs in one shell, in a scratch folder that links the folders of the r
 marks its blocks. Each level includes the previous one:
 
     gate       needs the debug programs and examples, curl, openssl and redis-cli
-    campaign   also needs haproxy, nutcracker, redis-server, PyPI and crates.io
+    campaign   also needs haproxy, nutcracker, redis-server, PyPI and crates.io, and Go, Node.js and a JDK for
+               templates.sh, which tests the lab's starter nodes
     build      really installs and builds; also needs qemu-system-arm and cargo-fuzz
 
 At the level `gate`, the pages run in parallel if each can have a network namespace. Otherwise they run one at a time,
@@ -120,6 +121,10 @@ def main() -> int:
         scripts = {page: script(page, options.level) for page in pages}
     except PageError as error:
         sys.exit(str(error))
+    if options.level != "gate" and not options.pages:
+        templates = HERE / "templates.sh"
+        pages.append(templates)
+        scripts[templates] = templates.read_text()
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwinds, which kills the pages' processes.
     prefix = PRIVATE_NETWORK if options.level == "gate" and has_private_network() else []
