@@ -1,4 +1,4 @@
-//! The nodes that `rumormill-lab new` generates. `testing/campaigns/source/commands` builds and runs all of them.
+//! The nodes that `rumormill-lab new` generates. `testing/checks/guide/templates.sh` builds and runs all of them.
 
 use crate::cli::lab;
 
