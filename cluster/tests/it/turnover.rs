@@ -1,4 +1,4 @@
-//! A long sequence of instances with new names. `testing/campaigns/service/instances` runs two thousand.
+//! A long sequence of instances with new names.
 
 use std::time::{Duration, Instant};
 
