@@ -202,16 +202,10 @@ pub struct FaultPlan {
     pub kinds: Vec<FaultKind>,
     /// The mean time between starting and stopping a fault, and vice versa. Gaps are uniform in [0, 2 · interval).
     pub interval_us: Micros,
-    /// The only kind of partition, if it is given. Otherwise all kinds are equally likely.
-    pub partition_kind: Option<PartitionKind>,
     /// Partitions block only one direction: messages from the smaller side are lost, and messages to it arrive.
     pub one_way: bool,
-    /// The index of the node to isolate, kill or pause; `None` for a random node.
-    pub victim: Option<usize>,
     /// Share of messages between nodes that is lost while `loss` is on, 0 to 1.
     pub loss_rate: f64,
-    /// Share of messages between nodes that arrives twice while `duplicate` is on, 0 to 1.
-    pub duplicate_rate: f64,
     /// The maximum number of nodes killed or paused at the same time.
     pub at_once: usize,
     /// Nodes that are dead when clients stop stay dead.
@@ -499,11 +493,8 @@ impl Default for FaultPlan {
         Self {
             kinds: Vec::new(),
             interval_us: 10 * SECOND,
-            partition_kind: None,
             one_way: false,
-            victim: None,
             loss_rate: 0.1,
-            duplicate_rate: 0.1,
             at_once: 1,
             keep_dead: false,
             newcomers: 0,

@@ -33,8 +33,6 @@ pub(super) struct Clock {
     /// A separate generator, so that adding another kind to the plan does not affect this one.
     rng: XorShiftRng,
     interval_us: Micros,
-    partition_kind: Option<PartitionKind>,
-    victim: Option<usize>,
     due_us: Micros,
     /// The number of nodes that it kills or pauses at the same time.
     at_once: usize,
@@ -51,8 +49,6 @@ impl Clock {
             kind,
             rng: XorShiftRng::seed_from_u64(seed ^ ((1 + kind as u64) << 56)),
             interval_us: plan.interval_us,
-            partition_kind: plan.partition_kind,
-            victim: plan.victim,
             due_us: start_us,
             at_once: plan.at_once,
             stop: Vec::new(),
@@ -157,18 +153,12 @@ impl Clock {
             return None;
         }
 
-        let random_kind = PartitionKind::ALL[self.rng.random_range(0..PartitionKind::ALL.len())];
-        let kind = self.partition_kind.unwrap_or(random_kind);
-        let victim = if kind == PartitionKind::MajoritiesRing { None } else { self.victim };
-        Some(Planned::Partition(kind, victim))
+        let kind = PartitionKind::ALL[self.rng.random_range(0..PartitionKind::ALL.len())];
+        Some(Planned::Partition(kind, None))
     }
 
-    /// Picks the nodes for a fault among those that are up: the victim, or `at_once` random ones.
+    /// Picks `at_once` random nodes for a fault, among those that are up.
     fn pick_nodes(&mut self, active: &ActiveFaults) -> Vec<usize> {
-        if let Some(victim) = self.victim {
-            return if active.is_up(victim) { vec![victim] } else { Vec::new() };
-        }
-
         let mut up: Vec<_> = active.up().collect();
         let count = self.at_once.max(1).min(up.len());
         let mut picked = Vec::new();

@@ -7,7 +7,7 @@ use rand_xorshift::XorShiftRng;
 use rumormill_core::storage::{Heap, Storage as _};
 
 use super::active::ActiveFaults;
-use crate::settings::{FaultKind, FaultPlan, Micros, Planned, Scheduled};
+use crate::settings::{FaultKind, FaultPlan, Micros, Planned};
 
 /// The minimum number of new node ids, even in small clusters.
 const NAMES_MIN: usize = 16;
@@ -24,19 +24,6 @@ pub fn newcomers(plan: &FaultPlan, nodes: usize) -> usize {
     let is_random = plan.schedule.is_empty() && plan.kinds.contains(&FaultKind::Membership);
     let names = if is_random { (2 * nodes).max(NAMES_MIN).min(Heap::LIMITS.nodes.saturating_sub(nodes)) } else { 0 };
     planned.saturating_sub(nodes).max(names)
-}
-
-/// Returns a schedule that replaces the initial nodes one at a time: a new node joins, and half a step later an old one
-/// is asked to leave. The last tenth of the load is reserved for the last node.
-#[must_use]
-pub fn rolling(nodes: usize, load_us: Micros) -> Vec<Scheduled> {
-    let step_us = load_us / 10 * 9 / (nodes.max(1) as u64);
-    let one = |node: usize| {
-        let at_us = step_us * node as u64;
-        let joins = Scheduled { at_us, what: Planned::Join(nodes + node, None) };
-        [joins, Scheduled { at_us: at_us + step_us / 2, what: Planned::Leave(node) }]
-    };
-    (0..nodes).flat_map(one).collect()
 }
 
 /// Schedules random membership changes.
@@ -145,7 +132,7 @@ impl Turnover {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Fault, Nemesis, check};
+    use super::super::{Fault, Nemesis};
     use super::*;
     use crate::settings::SECOND;
 
@@ -176,18 +163,6 @@ mod tests {
             }
 
             assert!(last >= nodes, "a new node should have joined, seed {seed}");
-        }
-    }
-
-    #[test]
-    fn rolling_replacement_is_valid_and_keeps_the_size() {
-        for nodes in [2, 5, 25] {
-            let events = rolling(nodes, 60 * SECOND);
-            assert_eq!(check(&events, nodes), Ok(()));
-            assert!(events.iter().all(|event| event.at_us <= 54 * SECOND), "the last tenth of the run is calm");
-
-            let plan = FaultPlan { schedule: events, ..FaultPlan::default() };
-            assert_eq!(newcomers(&plan, nodes), nodes);
         }
     }
 }

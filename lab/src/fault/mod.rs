@@ -23,7 +23,7 @@ use rumormill_sim::Cuts;
 use crate::settings::{ClockChange, DiskState, Planned, Tuning};
 
 pub use active::{check, sensible};
-pub use members::{newcomers, rolling};
+pub use members::newcomers;
 pub use nemesis::Nemesis;
 pub use schedule::{at, event_line, parse_event, parse_schedule};
 

@@ -11,6 +11,9 @@ use super::members::Turnover;
 use super::{Fault, partition};
 use crate::settings::{FaultKind, FaultPlan, Micros, Planned, Scheduled};
 
+/// The share of messages that the random fault `duplicate` delivers twice. A schedule can choose another.
+const DUPLICATE_RATE: f64 = 0.1;
+
 /// A state machine that decides which fault occurs when. Given the time, it returns the faults that are due and its
 /// next timeout.
 ///
@@ -22,7 +25,6 @@ pub struct Nemesis {
     /// The generator that picks the nodes to partition.
     rng: XorShiftRng,
     one_way: bool,
-    victim: Option<usize>,
     /// Whether nodes that are dead at the end stay dead.
     keep_dead: bool,
     /// Faults at fixed times: the schedule, or loss and duplication from the start.
@@ -39,7 +41,7 @@ impl Nemesis {
     /// Creates a nemesis for a cluster of `nodes` nodes, starting at `start_us`.
     ///
     /// A scheduled event that is invalid when it falls due is skipped; [`super::parse_schedule`] rejects such
-    /// schedules. If the victim is not in the cluster, faults that need a victim do not occur.
+    /// schedules.
     #[must_use]
     pub fn new(plan: &FaultPlan, nodes: usize, seed: u64, start_us: Micros) -> Self {
         let is_random = |kind| plan.schedule.is_empty() && plan.kinds.contains(&kind);
@@ -61,8 +63,8 @@ impl Nemesis {
         if is_random(FaultKind::Loss) && plan.loss_rate > 0.0 {
             timed.push(Scheduled { at_us: start_us, what: Planned::Loss(plan.loss_rate) });
         }
-        if is_random(FaultKind::Duplicate) && plan.duplicate_rate > 0.0 {
-            timed.push(Scheduled { at_us: start_us, what: Planned::Duplicate(plan.duplicate_rate) });
+        if is_random(FaultKind::Duplicate) {
+            timed.push(Scheduled { at_us: start_us, what: Planned::Duplicate(DUPLICATE_RATE) });
         }
         for event in &plan.schedule {
             timed.push(Scheduled { at_us: event.at_us.saturating_add(start_us), what: event.what.clone() });
@@ -73,7 +75,6 @@ impl Nemesis {
             active: ActiveFaults::new(nodes),
             rng: XorShiftRng::seed_from_u64(seed),
             one_way: plan.one_way,
-            victim: plan.victim,
             keep_dead: plan.keep_dead,
             timed: timed.into(),
             clocks: clocks.map(|(_, kind)| Clock::new(kind, plan, seed, start_us)).collect(),
@@ -147,7 +148,6 @@ impl Nemesis {
         match what {
             Planned::Partition(kind, victim) => {
                 let nodes = self.active.nodes().collect();
-                let victim = victim.or(self.victim);
                 partition::partition(kind, nodes, self.seats, victim, self.one_way, &mut self.rng)
             }
             Planned::Isolate(apart) => partition::cut_off(self.seats, &apart, self.one_way),
@@ -278,35 +278,30 @@ mod tests {
     }
 
     #[test]
-    fn partition_kinds_are_uniform_unless_one_is_chosen() {
-        // Counts the kinds `One`, `Majority`, `MinorityThird` and `MajoritiesRing`, in this order.
-        let counts = |partition_kind| {
-            let plan = FaultPlan { partition_kind, ..plan(&[FaultKind::Partition]) };
-            let faults = (0..200).flat_map(move |seed| faults(&plan, 7, seed, 500 * SECOND));
-            let mut counts = [0; 4];
-            for (_, fault) in faults {
-                let kind = match fault.exact() {
-                    // Of seven nodes, a majority leaves three apart, and a minority third is two.
-                    Planned::Isolate(apart) => [1, 3, 2].iter().position(|size| *size == apart.len()),
-                    other => matches!(other, Planned::Ring(..)).then_some(3),
-                };
-                if let Some(kind) = kind {
-                    counts[kind] += 1;
-                }
-            }
-            counts
-        };
+    fn partition_kinds_are_uniform() {
+        let plan = plan(&[FaultKind::Partition]);
 
-        let random = counts(None);
-        let all: i32 = random.iter().sum();
-        assert!(random.iter().all(|&count| (all / 5..all * 3 / 10).contains(&count)), "{random:?}");
-        assert_eq!(counts(Some(PartitionKind::Majority)).map(|count| count > 0), [false, true, false, false]);
+        // Counts the kinds `One`, `Majority`, `MinorityThird` and `MajoritiesRing`, in this order.
+        let mut counts = [0; 4];
+        for (_, fault) in (0..200).flat_map(|seed| faults(&plan, 7, seed, 500 * SECOND)) {
+            let kind = match fault.exact() {
+                // Of seven nodes, a majority leaves three apart, and a minority third is two.
+                Planned::Isolate(apart) => [1, 3, 2].iter().position(|size| *size == apart.len()),
+                other => matches!(other, Planned::Ring(..)).then_some(3),
+            };
+            if let Some(kind) = kind {
+                counts[kind] += 1;
+            }
+        }
+
+        let all: i32 = counts.iter().sum();
+        assert!(counts.iter().all(|&count| (all / 5..all * 3 / 10).contains(&count)), "{counts:?}");
     }
 
     #[test]
     fn only_running_nodes_are_killed_or_paused() {
-        for (victim, nodes) in [(None, 1), (None, 2), (None, 5), (Some(1), 3)] {
-            let plan = FaultPlan { victim, interval_us: SECOND, ..plan(&[FaultKind::Kill, FaultKind::Pause]) };
+        for nodes in [1, 2, 3, 5] {
+            let plan = FaultPlan { interval_us: SECOND, ..plan(&[FaultKind::Kill, FaultKind::Pause]) };
             for seed in 0..100 {
                 let faults = faults(&plan, nodes, seed, 100 * SECOND);
                 assert!(faults.len() > 50, "seed {seed}: {}", faults.len());
@@ -314,10 +309,9 @@ mod tests {
                 let mut killed = None;
                 let mut paused = None;
                 for (_, fault) in faults {
-                    let context = format!("{fault:?}, victim {victim:?} of {nodes} nodes, seed {seed}");
+                    let context = format!("{fault:?}, {nodes} nodes, seed {seed}");
                     if let Fault::Kill(node) | Fault::Pause(node) = fault {
                         assert!(killed != Some(node) && paused != Some(node), "{context}");
-                        assert_eq!(victim.unwrap_or(node), node, "{context}");
                     }
 
                     match fault {
@@ -358,17 +352,22 @@ mod tests {
 
     #[test]
     fn loss_and_duplication_last_until_healed() {
-        let rates = FaultPlan { loss_rate: 0.3, duplicate_rate: 0.0, ..FaultPlan::default() };
-        let plan = FaultPlan { kinds: vec![FaultKind::Loss, FaultKind::Duplicate], ..rates };
+        let plan = FaultPlan { loss_rate: 0.3, ..plan(&[FaultKind::Loss, FaultKind::Duplicate]) };
         let mut nemesis = Nemesis::new(&plan, 5, 1, START);
         assert_eq!(nemesis.poll_timeout(), Some(START));
         assert_eq!(nemesis.poll(START - 1), None);
 
-        // A rate of 0 is no fault.
         assert_eq!(nemesis.poll(START), Some(Fault::Loss(0.3)));
+        assert_eq!(nemesis.poll(START), Some(Fault::Duplicate(DUPLICATE_RATE)));
         assert_eq!(nemesis.poll(Micros::MAX), None);
 
-        assert_eq!(nemesis.take_back(), [Fault::Loss(0.0)]);
+        assert_eq!(nemesis.take_back(), [Fault::Loss(0.0), Fault::Duplicate(0.0)]);
+    }
+
+    #[test]
+    fn a_loss_rate_of_zero_is_no_fault() {
+        let plan = FaultPlan { loss_rate: 0.0, ..plan(&[FaultKind::Loss]) };
+        assert_eq!(Nemesis::new(&plan, 5, 1, START).poll_timeout(), None);
     }
 
     #[test]
@@ -415,14 +414,14 @@ mod tests {
     fn schedule_replaces_random_faults() {
         let event = |at_us, what| Scheduled { at_us, what };
         let schedule = vec![
-            event(0, Planned::Partition(PartitionKind::One, None)),
+            event(0, Planned::Partition(PartitionKind::One, Some(4))),
             event(SECOND, Planned::Cut(0, 1)),
             event(2 * SECOND, Planned::Kill(2)),
             event(2 * SECOND, Planned::Kill(2)),
             event(2 * SECOND, Planned::Isolate(vec![1, 3])),
             event(SECOND / 2, Planned::Heal),
         ];
-        let plan = FaultPlan { schedule, victim: Some(4), ..plan(&ALL_KINDS) };
+        let plan = FaultPlan { schedule, ..plan(&ALL_KINDS) };
 
         let actual: Vec<_> = faults(&plan, 5, 1, 100 * SECOND)
             .into_iter()

@@ -29,7 +29,7 @@ fn invalid_option_explains_what_is_allowed() {
     let schedule = file("bad.schedule", "1 partition one n2\n2 explode n1\n");
     let plain = file("not-executable", "x");
 
-    let rows: [(&[&str], &[&str]); 38] = [
+    let rows: [(&[&str], &[&str]); 36] = [
         (&["challenge", "1", "node.py"], &["--bin node.py"]),
         (&["test", "--bin", "python3", "node.py"], &["node.py", "after \"--\""]),
         (&["test", "--log-stderr", "true"], &["after \"--\""]),
@@ -47,7 +47,6 @@ fn invalid_option_explains_what_is_allowed() {
         (&["test", "--time-limit", "0"], &["--time-limit", "above 0"]),
         (&["test", "--nemesis", "loss", "--loss-rate", "1.5"], &["--loss-rate", "from 0 to 1"]),
         (&["test", "--loss-rate", "0.5"], &["--loss-rate has no effect without --nemesis loss"]),
-        (&["test", "--victim", "n1"], &["--victim has no effect without --nemesis"]),
         (&["test", "--one-way", "--nemesis", "kill"], &["--one-way has no effect without --nemesis partition"]),
         (&["test", "--rate", "-5"], &["--rate must be above 0"]),
         (&["test", "--latency", "fast"], &["milliseconds", "100ms"]),
@@ -56,7 +55,6 @@ fn invalid_option_explains_what_is_allowed() {
         (&["test", "--concurrency", "0n"], &["--concurrency", "multiple of the node count"]),
         (&["test", "--workload", "queue"], &["queue", "broadcast", "txn-rw-register"]),
         (&["test", "--nemesis", "flood"], &["flood", "partition", "duplicate"]),
-        (&["test", "--nemesis", "kill", "--victim", "n9"], &["--victim", "n0 to n4"]),
         (&["test", "--availability", "half"], &["--availability", "total"]),
         (&["test", "--ignore", "nothing"], &["--ignore", "nothing", "set-full"]),
         (&["test", "--bin", "/there/is/no/such/program"], &["cannot find the program", "build it first"]),
@@ -168,8 +166,9 @@ fn ctrl_c_stops_the_clients_and_reports() {
 
 #[test]
 fn diagram_can_select_a_node_that_joins() {
+    file("joins.schedule", "0 join n2\n0.9 leave n0\n1.8 join n3\n2.7 leave n1\n");
     let run = |range: &str| {
-        let command = "sim --node-count 2 --rolling-replacement --time-limit 4 --results joined --diagram";
+        let command = "sim --node-count 2 --schedule joins.schedule --time-limit 4 --results joined --diagram";
         lab(&command.split(' ').chain([range]).collect::<Vec<_>>())
     };
     let (status, out, error) = run("0..4,n3");

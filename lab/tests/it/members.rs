@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rumormill_core::{Config, Strategy};
-use rumormill_lab::fault::{parse_schedule, rolling};
+use rumormill_lab::fault::parse_schedule;
 use rumormill_lab::judge;
 use rumormill_lab::judgement::{Judgement, Validity};
 use rumormill_lab::recording;
@@ -64,8 +64,15 @@ fn membership_changes_under_load_lose_nothing() {
 
 #[test]
 fn rolling_replacement_fails_no_operation() {
+    // Every 3.6 s a new node joins, and 1.8 s later one of the five initial nodes is asked to leave.
+    let replace = |node: u32| {
+        let joins_s = 3.6 * f64::from(node);
+        format!("{joins_s:.1} join n{}\n{:.1} leave n{node}\n", 5 + node, joins_s + 1.8)
+    };
+    let schedule: String = (0..5).map(replace).collect();
+
     for strategy in Strategy::ALL {
-        let faults = FaultPlan { schedule: rolling(5, 20 * SECOND), ..FaultPlan::default() };
+        let faults = FaultPlan { schedule: parse_schedule(&schedule, 5).unwrap(), ..FaultPlan::default() };
         let load = Settings { time_limit_us: 20 * SECOND, ..settings(Workload::Broadcast, 1, faults) };
 
         let (done, judgement) = run(load, strategy);

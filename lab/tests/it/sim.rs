@@ -120,7 +120,7 @@ fn timers_survive_a_pause() {
         latency_us: 100_000,
         latency_dist: LatencyDist::Exponential,
         recovery_us: 120 * SECOND,
-        faults: FaultPlan { duplicate_rate: 0.5, ..faults(&kinds, 3 * SECOND, 0.3) },
+        faults: faults(&kinds, 3 * SECOND, 0.3),
         ..settings(Workload::PnCounter, 98)
     };
     assert_valid(found);
