@@ -352,8 +352,6 @@ pub struct Settings {
     pub consistency: Consistency,
     /// Share of operations that must succeed, 0 to 1; 1 is "total".
     pub availability: Option<f64>,
-    /// The fraction of the requested rate that clients must achieve. With `None`, a low rate only causes a warning.
-    pub throughput: Option<f64>,
     /// The longest known interval between the nodes' rounds or flushes. The time allowed for convergence grows with it.
     pub interval_us: Micros,
     /// The shortest known interval between the nodes' rounds.
@@ -518,7 +516,6 @@ impl Default for Settings {
             topology: Topology::Grid,
             consistency: Consistency::ReadCommitted,
             availability: None,
-            throughput: None,
             interval_us: 460_000,
             falls_silent: true,
             omits_topology: false,

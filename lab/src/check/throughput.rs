@@ -34,11 +34,9 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 
     if let Some(flood) = Flood::of(settings, view.history, trace) {
         flood.report(view, is_few, &mut found);
-        if settings.throughput.is_none() {
-            return found;
-        }
+        return found;
     }
-    if main.is_empty() || is_noise || share >= settings.throughput.unwrap_or(WARN_BELOW) {
+    if main.is_empty() || is_noise || share >= WARN_BELOW {
         return found;
     }
 
@@ -52,8 +50,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 
     let waited_ms = main.iter().map(|op| millis(op.completed_us - op.invoked_us)).sum::<f64>();
     let waited_share = waited_ms / (settings.concurrency as f64 * millis(lasted_us)).max(1.0);
-    let has_flood = !found.diagnostics.is_empty();
-    let is_lab_late = waited_share < WAIT_THRESHOLD && !has_flood;
+    let is_lab_late = waited_share < WAIT_THRESHOLD;
     // A replay makes every request, however late. Requests are missing only if they were left out, as by `--shrink`.
     if is_lab_late && trace.journeys.is_replay {
         return found;
@@ -84,8 +81,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         );
     }
 
-    let rule = "low-rate";
-    let low = if settings.throughput.is_some() { found.invalid(rule, message) } else { found.warn(rule, message) };
+    let low = found.warn("low-rate", message);
     if !is_lab_late && let Some(slowest) = main.iter().max_by_key(|op| op.completed_us - op.invoked_us) {
         low.evidence = if slowest.answer().is_some() {
             Evidence::default().ops([slowest.index])
@@ -93,14 +89,12 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             view.explain_failure(slowest).evidence
         };
     }
-    if low.is_warning && (is_lab_late || are_replies_prompt) {
+    if is_lab_late || are_replies_prompt {
         low.maelstrom = Maelstrom::Unrelated;
     }
 
     // A correct node may be slow, and may wait for its peers during a partition.
-    if settings.throughput.is_some() {
-        low.wrong_traffic("the nodes were too slow for the required rate");
-    } else if !machine::was_late(trace)
+    if !machine::was_late(trace)
         && let Some(ignored) = main.iter().find(|op| view.timed_out(op) && !view.may_wait_for_peer(op))
     {
         let kind = settings.workload.request(&ignored.call);
@@ -113,7 +107,6 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 mod tests {
     use crate::check::testing::Run;
     use crate::history::Call;
-    use crate::judgement::Validity;
     use crate::settings::{SECOND, Workload};
     use crate::trace::End;
 
@@ -121,7 +114,6 @@ mod tests {
     fn run(count: u64) -> Run {
         let mut run = Run::new(Workload::Broadcast, 1);
         run.settings.rate = 20.0;
-        run.settings.throughput = None;
         run.trace.main_from_us = 0;
         run.trace.main_until_us = 10 * SECOND;
 
@@ -165,17 +157,6 @@ mod tests {
             let warning = run.diagnostic("throughput");
             assert_eq!(warning.scope().is_some(), is_about_node, "{}", warning.symptom);
         }
-    }
-
-    #[test]
-    fn below_the_target_is_invalid() {
-        let mut run = run(150);
-
-        run.settings.throughput = Some(0.9);
-        run.finds("throughput", Validity::Invalid, &["150 of about 200 operations"]);
-
-        run.settings.throughput = Some(0.7);
-        run.is_silent("throughput");
     }
 
     #[test]

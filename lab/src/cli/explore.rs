@@ -110,10 +110,6 @@ pub(super) struct Options {
     #[arg(long)]
     greeted: bool,
 
-    /// Check only the nodes' data, not whether they are settled
-    #[arg(long, hide = true)]
-    lenient: bool,
-
     /// Whether each node has its own clock, which advances when its timer fires, or all nodes share one clock
     #[arg(long, value_enum, default_value = "own")]
     clocks: Clocks,
@@ -248,7 +244,7 @@ fn search_options(options: &Options) -> Result<explore::Options, String> {
         max_message_bytes: options.max_message_bytes,
         seed: options.seed,
         greeted: options.greeted,
-        lenient: options.lenient,
+        lenient: false,
         clocks: options.clocks,
         reach: options.detours.map_or(Reach::Depth(options.depth), Reach::Detours),
         time_limit_s: options.time_limit,

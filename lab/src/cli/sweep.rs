@@ -52,12 +52,8 @@ pub(super) struct Options {
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
 
-    /// Skip the runs with partitions
-    #[arg(long)]
-    calm_only: bool,
-
     /// Skip the runs without partitions
-    #[arg(long, conflicts_with = "calm_only")]
+    #[arg(long)]
     partition_only: bool,
 
     /// Additional options for the built-in node
@@ -152,16 +148,8 @@ fn cells(options: &Options, settings: &Settings) -> Result<Vec<(Cell, Program)>,
     }
 
     let partition_only = options.partition_only || settings.faults.kinds.contains(&FaultKind::Partition);
-    if options.calm_only && partition_only {
-        return Err("--calm-only conflicts with --nemesis partition".into());
-    }
-    let conditions: &[Condition] = if options.calm_only {
-        &[Condition::Calm]
-    } else if partition_only {
-        &[Condition::Partition]
-    } else {
-        &[Condition::Calm, Condition::Partition]
-    };
+    let conditions: &[Condition] =
+        if partition_only { &[Condition::Partition] } else { &[Condition::Calm, Condition::Partition] };
 
     let mut cells: Vec<(Cell, Program)> = Vec::new();
     for strategy in &options.strategies {
@@ -301,7 +289,6 @@ mod tests {
     fn invalid_options_are_explained() {
         assert!(refusal("-- --fanout 3").contains("--fanouts takes a list"));
         assert!(refusal("-- -p low-latency").contains("--strategies and --intervals-ms take lists"));
-        assert!(refusal("--calm-only --nemesis partition").contains("conflicts with"));
         assert!(refusal("--seeds 100000 --fanouts 1,2,3,4,5,6").contains("the limit is 1000000"));
         assert!(refusal("-w echo").contains("replicates nothing"));
         let no_fanout = Line::try_parse_from(["sweep", "--fanouts", "0"]).unwrap_err().to_string();
@@ -315,11 +302,10 @@ mod tests {
             cells(&options, &options.run.settings().unwrap()).unwrap().len()
         };
         assert_eq!(count("--fanouts 2,2 --intervals-ms 100"), 2);
-        assert_eq!(count("--fanouts 2 --intervals-ms 100 --calm-only"), 1);
         assert_eq!(count("--fanouts 2 --intervals-ms 100 --partition-only"), 1);
         assert_eq!(count("--fanouts 2 --intervals-ms 100 --nemesis partition,loss"), 1);
         assert_eq!(count("--fanouts 2 --intervals-ms 100 --nemesis loss"), 2);
         // Strategy `relay` ignores the fanout.
-        assert_eq!(count("--fanouts 1,2,3 --intervals-ms 100 --calm-only --strategies rumor,relay"), 4);
+        assert_eq!(count("--fanouts 1,2,3 --intervals-ms 100 --partition-only --strategies rumor,relay"), 4);
     }
 }

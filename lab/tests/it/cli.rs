@@ -29,7 +29,7 @@ fn invalid_option_explains_what_is_allowed() {
     let schedule = file("bad.schedule", "1 partition one n2\n2 explode n1\n");
     let plain = file("not-executable", "x");
 
-    let rows: [(&[&str], &[&str]); 36] = [
+    let rows: [(&[&str], &[&str]); 35] = [
         (&["challenge", "1", "node.py"], &["--bin node.py"]),
         (&["test", "--bin", "python3", "node.py"], &["node.py", "after \"--\""]),
         (&["test", "--log-stderr", "true"], &["after \"--\""]),
@@ -64,7 +64,6 @@ fn invalid_option_explains_what_is_allowed() {
         (&["test", "--bin-for", "n1="], &["--bin-for", "a command"]),
         (&["test", "--bin-for", "n1=/there/is/no/such/program -x"], &["cannot find the program", "build it first"]),
         (&["test", "--schedule", &schedule], &["line 2", "explode"]),
-        (&["sim", "--defect", "stores-twice"], &["--defect has no effect without --workload kafka"]),
         (&["sim", "--", "--fanout", "0"], &["--fanout", "1..=255"]),
     ];
 

@@ -502,14 +502,14 @@ fn command_reports_and_replays_a_trail() {
     assert_eq!(status, Some(0), "{out}{err}");
     assert!(out.contains("No violation within depth 4") && out.contains("per second"), "{out}");
 
-    let (status, out, err) = lab(&[&calm[..], &["--lenient", "--without", "views", "--trail-out", &file]].concat());
+    let (status, out, err) = lab(&[&calm[..], &["--without", "views", "--trail-out", &file]].concat());
     assert_eq!(status, Some(1), "{out}{err}");
-    assert!(out.contains("at the end nodes differ") && out.contains("\ncrash n"), "{out}");
+    assert!(out.contains("reports agreement") && out.contains("\ncrash n"), "{out}");
 
     let (status, out, err) = lab(&["--trail", &file]);
     assert_eq!(status, Some(1), "{out}{err}");
     assert!(
-        out.contains("at the end nodes differ") && out.contains("On the heap the nodes produce the same output"),
+        out.contains("reports agreement") && out.contains("On the heap the nodes produce the same output"),
         "{out}"
     );
 
