@@ -1,4 +1,4 @@
-//! The programs that `test` runs: the `--bin` program or the built-in node, and the `--compare` programs.
+//! The program that `test` runs: the `--bin` program or the built-in node.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -27,7 +27,7 @@ pub(super) struct Candidate {
     pub(super) recorded: recording::Program,
 }
 
-/// The options of `test` that select the first program.
+/// The options of `test` that select the program.
 pub(super) struct Selection<'a> {
     pub(super) run: &'a RunOptions,
     pub(super) bin: Option<&'a Path>,
@@ -82,35 +82,6 @@ pub(super) fn select(options: &Selection<'_>, mut settings: Settings) -> Result<
 
     let falls_silent = options.bin.is_none() || options.interval.is_some();
     Ok((Candidate { name, program, tuning, falls_silent, recorded }, settings))
-}
-
-/// Returns a `--compare` program, with the settings adjusted for it.
-pub(super) fn select_compared(
-    text: &str,
-    run: &RunOptions,
-    settings: Settings,
-) -> Result<(Candidate, Settings), String> {
-    // A path may contain spaces.
-    let (bin, args): (&str, Vec<OsString>) = if Path::new(text).exists() {
-        (text, Vec::new())
-    } else {
-        let mut words = text.split_whitespace();
-        let bin = words.next().unwrap_or(text);
-        (bin, words.map(OsString::from).collect())
-    };
-    let recorded = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
-    let mut recorded = recording::Program { args: recorded, ..recording::Program::default() };
-
-    if bin == BUILT_IN {
-        let config = node_options(&args)?.config();
-        let settings = run.with_node(settings, &config)?;
-        let (name, program) = built_in(&settings, &args)?;
-        return Ok((Candidate { name, program, tuning: Tuning::of(&config), falls_silent: true, recorded }, settings));
-    }
-
-    let program = program(Path::new(bin), args)?;
-    recorded.bin = Some(program.path.display().to_string());
-    Ok((Candidate { name: text.to_owned(), program, tuning: None, falls_silent: false, recorded }, settings))
 }
 
 /// Returns the name and the program of the node that is built into this executable.

@@ -11,12 +11,12 @@ use clap::Args;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::about::about;
-use super::candidate::{Candidate, Selection, select, select_compared};
+use super::candidate::{Candidate, Selection, select};
 use super::interrupt;
 use super::options::RunOptions;
 use super::output::{is_coloured, link_latest, new_folder, print, width};
 use super::shrink::{self, Time, Trials};
-use super::{End, fresh_seed, host, replay, this_command, this_command_with};
+use super::{End, fresh_seed, host, replay, this_command_with};
 use crate::bench::{Bench, Progress};
 use crate::check::trial_is_over;
 use crate::diagnostic::Diagnostic;
@@ -50,18 +50,12 @@ pub(super) struct Options {
     #[arg(long, value_name = "PATH", display_order = 2)]
     bin: Option<PathBuf>,
 
-    /// A different program for some nodes, in the first run only: node names and a command with arguments, such as
+    /// A different program for some nodes: node names and a command with arguments, such as
     /// "n3,n4=firmware/node --workload broadcast". Can be repeated
     #[arg(long, value_name = "NODES=COMMAND", help_heading = "Nodes")]
     bin_for: Vec<String>,
 
-    /// Another command to put through the same run, such as "rumormill --strategy relay", where "rumormill" is the
-    /// built-in node. Results are shown side by side, in the terminal and as HTML. Can be repeated
-    #[arg(long, value_name = "COMMAND", help_heading = "Several runs")]
-    compare: Vec<String>,
-
-    /// Runs per program, 1 to 100, with consecutive seeds starting at --seed. With several runs, the results are
-    /// medians
+    /// Number of runs, 1 to 100, with consecutive seeds starting at --seed
     #[arg(long, visible_alias = "test-count", default_value_t = 1, value_name = "N", conflicts_with = "replay",
         value_parser = clap::value_parser!(u64).range(1..=100), help_heading = "Several runs")]
     seeds: u64,
@@ -137,16 +131,10 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
 
     let Options { run, bin, bin_for, interval, args, .. } = options;
     let selection = Selection { run, bin: bin.as_deref(), bin_for, interval: *interval, args };
-    let (first, mut settings) = select(&selection, settings)?;
-    let mut candidates = vec![first];
-    for text in &options.compare {
-        let (candidate, for_both) = select_compared(text, run, settings)?;
-        settings = for_both;
-        candidates.push(candidate);
-    }
+    let (candidate, settings) = select(&selection, settings)?;
 
     let stop = interrupt::listen()?;
-    test_each(options, &settings, requests.as_deref(), &candidates, &stop)
+    test_each(options, &settings, requests.as_deref(), &candidate, &stop)
 }
 
 fn require_faketime(settings: &Settings, find: fn() -> Option<PathBuf>) -> Result<(), &'static str> {
@@ -156,89 +144,57 @@ fn require_faketime(settings: &Settings, find: fn() -> Option<PathBuf>) -> Resul
     Ok(())
 }
 
-/// Runs each program with the same seeds and prints the results. Without `requests`, the requests are random.
+/// Runs the program with each seed and prints the results. Without `requests`, the requests are random.
 fn test_each(
     options: &Options,
     settings: &Settings,
     requests: Option<&[Request]>,
-    candidates: &[Candidate],
+    candidate: &Candidate,
     stop: &AtomicUsize,
 ) -> Result<End, String> {
-    let mut all: Vec<Vec<Tested>> = candidates.iter().map(|_| Vec::new()).collect();
-
     // In a challenge, a program that need not go quiet gets Maelstrom's recovery time, unless it converges sooner.
-    let has_own_recovery = options.run.recovery.is_some() || !matches!(candidates, [only] if !only.falls_silent);
+    let has_own_recovery = options.run.recovery.is_some() || candidate.falls_silent;
     let challenge =
         if has_own_recovery { None } else { CHALLENGES.iter().find(|challenge| challenge.matches(settings)) };
     let recovery_us = if challenge.is_some() { MAELSTROM_RECOVERY_US } else { settings.recovery_us };
 
-    // Alternate between the programs, so that load on the machine affects them equally.
+    let mut ends = Vec::new();
     for at in 0..options.seeds {
-        let settings = Settings { seed: settings.seed.wrapping_add(at), recovery_us, ..settings.clone() };
-        for (candidate, side) in candidates.iter().zip(&mut all) {
-            let settings = Settings { falls_silent: candidate.falls_silent, ..settings.clone() };
-            let mut bench = match requests {
-                None => Bench::new(settings.clone()),
-                Some(requests) => Bench::repeating(settings.clone(), requests.to_vec()),
-            };
-            if challenge.is_some_and(Challenge::only_needs_convergence) {
-                bench.end_when_converged();
-            }
-            let mut tested = test(options, bench, candidate.clone(), stop)?;
-            save(&tested, &options.run, None)?;
-
-            let seed = settings.seed;
-            let shown = match options.seeds {
-                1 => tested.report("", None).screen(width(), is_coloured()),
-                _ => format!("{}, seed {seed}: {}\n", candidate.name, report::headline(&tested.run(""))),
-            };
-            print(&(shown + &report_line(&tested, None)))?;
-            if tested.judgement.validity != Validity::Valid {
-                print(&replay::hint("test", &tested.folder))?;
-            }
-            if stop.load(Ordering::Relaxed) > 0 {
-                let what = if tested.trace.is_cut_short { "the run was aborted" } else { "clients stopped early" };
-                print(&format!("Interrupted: {what}, and nothing else is run.\n"))?;
-                return Ok(tested.judgement.validity.into());
-            }
-
-            shrink_failure(options, &tested, stop)?;
-            let challenges = match options.seeds {
-                1 => tested.report("", None).challenges(),
-                _ => tested.report("", None).challenges_with_reasons(),
-            };
-            print(&challenges)?;
-
-            // The report has the messages, and many runs may follow.
-            tested.trace.journeys.log = Default::default();
-            side.push(tested);
+        let seed = settings.seed.wrapping_add(at);
+        let settings = Settings { seed, recovery_us, falls_silent: candidate.falls_silent, ..settings.clone() };
+        let mut bench = match requests {
+            None => Bench::new(settings.clone()),
+            Some(requests) => Bench::repeating(settings.clone(), requests.to_vec()),
+        };
+        if challenge.is_some_and(Challenge::only_needs_convergence) {
+            bench.end_when_converged();
         }
+        let tested = test(options, bench, candidate.clone(), stop)?;
+        save(&tested, &options.run, None)?;
+
+        let shown = match options.seeds {
+            1 => tested.report("", None).screen(width(), is_coloured()),
+            _ => format!("{}, seed {seed}: {}\n", candidate.name, report::headline(&tested.run(""))),
+        };
+        print(&(shown + &report_line(&tested, None)))?;
+        if tested.judgement.validity != Validity::Valid {
+            print(&replay::hint("test", &tested.folder))?;
+        }
+        if stop.load(Ordering::Relaxed) > 0 {
+            let what = if tested.trace.is_cut_short { "the run was aborted" } else { "clients stopped early" };
+            print(&format!("Interrupted: {what}, and nothing else is run.\n"))?;
+            return Ok(tested.judgement.validity.into());
+        }
+
+        shrink_failure(options, &tested, stop)?;
+        let challenges = match options.seeds {
+            1 => tested.report("", None).challenges(),
+            _ => tested.report("", None).challenges_with_reasons(),
+        };
+        print(&challenges)?;
+        ends.push(End::from(tested.judgement.validity));
     }
-
-    if candidates.len() > 1 || options.seeds > 1 {
-        compare(options, &all)?;
-    }
-    Ok(all.iter().flatten().map(|tested| End::from(tested.judgement.validity)).max().unwrap_or(End::Unknown))
-}
-
-/// Shows the programs side by side, and writes the page `comparison.html` beside the results of the last run.
-fn compare(options: &Options, all: &[Vec<Tested>]) -> Result<(), String> {
-    let command = this_command();
-    let sides: Vec<report::Side<'_>> =
-        all.iter().map(|side| side.iter().map(|tested| tested.run(&command)).collect()).collect();
-    print(&format!("\n{}", report::compare(&sides, width(), is_coloured())))?;
-
-    let Some(last) = all.last().and_then(|side| side.last()) else { return Ok(()) };
-    let link = |tested: &Tested| {
-        let name = tested.folder.file_name().unwrap_or_default();
-        format!("../{}/report.html", name.to_string_lossy())
-    };
-    let reports: Vec<Vec<String>> = all.iter().map(|side| side.iter().map(link).collect()).collect();
-    let file = last.folder.join("comparison.html");
-    let failed = |error: io::Error| format!("{}: {error}", file.display());
-    let page = report::compare_page(&sides, &reports, &about(&options.run, &last.settings, 0)?.date).map_err(failed)?;
-    fs::write(&file, page).map_err(failed)?;
-    print(&format!("Comparison: {}\n", file.display()))
+    Ok(ends.into_iter().max().unwrap_or(End::Unknown))
 }
 
 impl Tested {

@@ -6,7 +6,7 @@
 //! | `challenges` | the settings and the rules of the Gossip Glomers |
 //! | `reservation` | the finding that qualifies a pass |
 //! | `brief` | the terminal output of a failed challenge |
-//! | `screen`, `compare` | the terminal summary |
+//! | `screen` | the terminal summary |
 //! | `facts` | sentences shared by the summary and the report |
 //! | `folder` | the result files |
 //! | `html`, `header` | the HTML report |
@@ -23,7 +23,6 @@
 
 mod brief;
 mod challenges;
-mod compare;
 mod facts;
 mod folder;
 mod header;
@@ -49,7 +48,6 @@ mod uptime;
 
 pub(crate) use brief::{brief, explanation};
 pub(crate) use challenges::{CHALLENGES, Challenge};
-pub use compare::{compare, compare_page};
 pub(crate) use lead::{BUILT_IN, Lead, Report};
 pub(crate) use limits::MESSAGES_PER_OP_LIMIT;
 pub(crate) use reservation::{Reservation, Severity, passed};
@@ -112,9 +110,6 @@ pub struct Run<'a> {
     /// The result.
     pub judgement: &'a Judgement,
 }
-
-/// The runs of one program. They differ in their seeds only.
-pub type Side<'a> = Vec<Run<'a>>;
 
 /// Report metadata that is not part of the run.
 #[derive(Clone, Debug, Default)]

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::plot::{Axis, Colour, Layer, Mark, Moment, Panel, Sheet};
 use super::testing::{self, Sample, assert_well_formed};
-use super::{About, compare, plot};
+use super::{About, plot};
 use crate::judgement::Validity;
 use crate::settings::Settings;
 use crate::trace::{FaultChange, FaultEvent};
@@ -78,9 +78,8 @@ fn screen_respects_its_width_and_height() {
     for (name, sample) in samples() {
         for width in [60, 80, 100, 140] {
             let text = sample.report().screen(width, false);
-            let side = compare(&[vec![sample.run()], vec![sample.run()]], width, false);
 
-            for line in text.lines().chain(side.lines()) {
+            for line in text.lines() {
                 assert!(line.chars().count() <= usize::from(width), "{name} at {width}: {line}");
             }
             assert!(width < 100 || text.lines().count() <= 42, "{name}: {} lines", text.lines().count());
@@ -96,19 +95,6 @@ fn colour_is_opt_in_and_node_escapes_are_removed() {
     let colourful = sample.report().screen(100, true);
     assert!(colourful.starts_with("\x1b[1;31mINVALID\x1b[0m"));
     assert!(!colourful.contains("\x1b[31m\"nowhere"));
-}
-
-#[test]
-fn programs_are_compared_column_by_column() {
-    let quiet = testing::quiet_run();
-    let faulty = testing::faulty_run();
-
-    let text = compare(&[vec![quiet.run()], vec![faulty.run()]], 100, false);
-
-    let line = |name: &str| text.lines().find(|line| line.trim_start().starts_with(name)).unwrap().to_owned();
-    assert_eq!(line("messages/op").split_whitespace().collect::<Vec<_>>(), ["messages/op", "0.95", "3.00"]);
-    assert_eq!(line("verdict").split_whitespace().collect::<Vec<_>>(), ["verdict", "VALID", "VALID"]);
-    assert_eq!(compare(&[], 100, false), "");
 }
 
 #[test]

@@ -126,20 +126,23 @@ fn docs_list_every_checker() {
 
 #[test]
 #[ignore = "slow; the gate runs it"]
-fn python_and_built_in_nodes_pass_side_by_side() {
+fn python_and_built_in_nodes_pass() {
     let python = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/python_node.py");
     let folder = results("right");
-    let run = [
-        ["test", "--workload", "broadcast", "--bin", python.to_str().unwrap(), "--compare", "rumormill"].as_slice(),
-        &["--node-count", "5", "--rate", "40", "--latency", "20", "--time-limit", "3", "--seed", "0"],
-        &["--results", folder.to_str().unwrap()],
-    ]
-    .concat();
-    let run = lab(&run);
-    let output = String::from_utf8_lossy(&run.stdout);
-    assert_eq!(run.status.code(), Some(0), "{output}{}", String::from_utf8_lossy(&run.stderr));
-    let verdicts = output.lines().find(|line| line.trim_start().starts_with("verdict")).unwrap();
-    assert_eq!(verdicts.split_whitespace().collect::<Vec<_>>(), ["verdict", "VALID", "VALID"], "{output}");
+
+    for program in [&["--bin", python.to_str().unwrap()][..], &[]] {
+        let args = [
+            ["test", "--workload", "broadcast", "--results", folder.to_str().unwrap()].as_slice(),
+            &["--node-count", "5", "--rate", "40", "--latency", "20", "--time-limit", "3", "--seed", "0"],
+            program,
+        ]
+        .concat();
+        let run = lab(&args);
+
+        let output = String::from_utf8_lossy(&run.stdout);
+        assert_eq!(run.status.code(), Some(0), "{output}{}", String::from_utf8_lossy(&run.stderr));
+        assert!(output.starts_with("VALID"), "{output}");
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Usage errors: the lab prints one sentence that says what to do, and exits with status 2.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
@@ -120,16 +121,17 @@ fn folder(name: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn comparison_over_several_seeds_gets_a_page() {
-    let results = folder("comparison");
+fn several_seeds_get_a_verdict_and_a_report_each() {
+    let results = folder("seeds");
     let args = ["test", "-w", "echo", "--node-count", "1", "--rate", "20", "--time-limit", "0.1", "--recovery", "0"];
-    let compare = ["--seeds", "2", "--compare", "rumormill --strategy relay", "--results", results.to_str().unwrap()];
-    let (status, out, err) = lab(&[&args[..], &NO_TIMEOUT, &compare].concat());
+    let seeds = ["--seed", "7", "--test-count", "2", "--results", results.to_str().unwrap()];
+
+    let (status, out, err) = lab(&[&args[..], &NO_TIMEOUT, &seeds].concat());
+
     assert_eq!(status, Some(0), "{out}{err}");
-    assert!(out.contains("median of 2 runs"), "{out}");
-    let page = out.lines().find_map(|line| line.strip_prefix("Comparison: ")).unwrap();
-    let page = std::fs::read_to_string(page).unwrap();
-    assert!(page.contains("rumormill --strategy relay") && page.contains("messages/op"), "{page}");
+    assert!(out.contains("seed 7: VALID") && out.contains("seed 8: VALID"), "{out}");
+    let reports: BTreeSet<&str> = out.lines().filter_map(|line| line.strip_prefix("Report: ")).collect();
+    assert_eq!(reports.iter().filter(|report| Path::new(report).is_file()).count(), 2, "{out}");
 }
 
 #[test]

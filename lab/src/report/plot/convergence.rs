@@ -63,20 +63,6 @@ fn tracked(run: &Run<'_>) -> Vec<Tracked> {
     values
 }
 
-pub(super) struct Latencies {
-    /// The sorted milliseconds until each value reached the last node.
-    pub(super) arrived: Vec<f64>,
-    /// The number of values, including those not seen to reach every node.
-    pub(super) all: usize,
-}
-
-pub(super) fn latencies(runs: &[Run<'_>]) -> Latencies {
-    let all: Vec<Tracked> = runs.iter().flat_map(tracked).collect();
-    let mut arrived: Vec<f64> = all.iter().filter_map(|tracked| tracked.latency).collect();
-    arrived.sort_by(f64::total_cmp);
-    Latencies { arrived, all: all.len() }
-}
-
 fn set(run: &Run<'_>) -> Option<Sheet> {
     let values = tracked(run);
     if values.is_empty() {

@@ -6,10 +6,8 @@
 //! | `axis`, `sheet` | the building blocks of plots |
 //! | `render`, `tips` | SVG rendering and tooltips |
 //! | `latency`, `messages`, `convergence`, `coverage` | the plots of a run |
-//! | `comparison` | the plot of several programs |
 
 mod axis;
-mod comparison;
 mod convergence;
 mod coverage;
 mod latency;
@@ -21,7 +19,6 @@ pub mod theme;
 mod tips;
 
 pub use axis::Axis;
-pub use comparison::comparison;
 pub use sheet::{Bar, Colour, Lane, Layer, Mark, Moment, Panel, Sheet};
 
 use super::Run;
