@@ -2,10 +2,8 @@
 
 use std::collections::VecDeque;
 
-use clap::ValueEnum as _;
 use rumormill_core::storage::Heap;
-use rumormill_core::{Config, Instant, Node, Now, Options};
-use rumormill_lab::settings::Workload;
+use rumormill_core::{Config, Instant, Node, Now, Options, Workload};
 use serde_json::{Value, json};
 
 use super::defects::Defect;
@@ -82,7 +80,9 @@ impl WrongNode {
         let base = match defect.facts().checker {
             "lww" | "txn" => Base::Naive(Naive::default()),
             _ => {
-                let workload = Some(Workload::from_str(workload, false).ok()?.of_node());
+                // The node serves these two workloads of the lab from its map.
+                let name = if matches!(workload, "lease" | "named-set") { "kv" } else { workload };
+                let workload = Some(Workload::ALL.into_iter().find(|workload| workload.name() == name)?);
                 let config = Config {
                     workload,
                     incarnation,
