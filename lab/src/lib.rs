@@ -59,5 +59,7 @@ pub mod settings;
 pub mod shrink;
 pub mod sim;
 mod studies;
+#[cfg(test)]
+mod tests;
 pub mod trace;
 mod workload;

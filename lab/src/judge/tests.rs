@@ -1,5 +1,7 @@
 //! Tests of the overall verdict.
 
+use std::path::Path;
+
 use clap::ValueEnum as _;
 
 use super::checkers;
@@ -151,5 +153,13 @@ fn acknowledged_changes_without_an_effect_are_a_mistake_in_every_workload() {
         }
 
         assert!(has_mistake(&done), "{workload:?}");
+    }
+}
+
+#[test]
+fn docs_list_every_checker() {
+    let docs = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/lab/README.md")).unwrap();
+    for checker in checkers() {
+        assert!(docs.contains(&format!("| `{}` | {} |", checker.name, checker.meaning)), "{}", checker.name);
     }
 }

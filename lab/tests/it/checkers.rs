@@ -117,14 +117,6 @@ fn each_defect_is_detected_by_its_checker() {
 }
 
 #[test]
-fn docs_list_every_checker() {
-    let docs = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/lab/README.md")).unwrap();
-    for checker in rumormill_lab::judge::checkers() {
-        assert!(docs.contains(&format!("| `{}` | {} |", checker.name, checker.meaning)), "{}", checker.name);
-    }
-}
-
-#[test]
 #[ignore = "slow; the gate runs it"]
 fn python_and_built_in_nodes_pass() {
     let python = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/python_node.py");

@@ -180,7 +180,7 @@ fn sources(root: &str) -> Vec<(PathBuf, Vec<String>)> {
             let path = entry.expect("the sources are readable").path();
             let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
             if path.is_dir() {
-                folders.push(path);
+                folders.extend((name != "tests").then_some(path));
             } else if !(name.ends_with("tests") || ["testing", "model", "lib", "main"].contains(&&*name)) {
                 let relative = path.strip_prefix(&root).expect("the path is below the root").with_extension("");
                 let module = relative.iter().map(|part| part.to_string_lossy().into_owned());

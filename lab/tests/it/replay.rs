@@ -4,12 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rumormill_lab::bench::{Action, Bench};
-use rumormill_lab::history::Call;
-use rumormill_lab::recording::{self, Event, Request};
-use rumormill_lab::settings::{SECOND, Settings};
-use serde_json::{Value, json};
-
 fn lab(args: &[&str]) -> (Option<i32>, String) {
     let done = Command::new(env!("CARGO_BIN_EXE_rumormill-lab")).args(args).output().unwrap();
     (done.status.code(), String::from_utf8(done.stdout).unwrap() + &String::from_utf8(done.stderr).unwrap())
@@ -120,46 +114,6 @@ fn failure_of_real_processes_is_replayed_and_shrunk() {
 
     let (status, last) = lab(&[smallest.as_slice(), &["--results", &folder]].concat());
     assert_eq!((status, verdict(&last)), (Some(1), verdict(&out)), "{last}");
-}
-
-/// A run of one second on one node, whose clients have just started.
-fn started(requests: Vec<Request>) -> Bench {
-    let settings = Settings { nodes: 1, concurrency: 1, latency_us: 0, time_limit_us: SECOND, ..Settings::default() };
-    let mut bench = Bench::repeating(settings, requests);
-    bench.handle_timeout(0);
-
-    // Answers `init` and `topology`.
-    while let Some(action) = bench.poll_action() {
-        let Action::Deliver(node, line) = action else { continue };
-        let Value::Object(request) = serde_json::from_slice(&line).unwrap() else { panic!() };
-        let kind = format!("{}_ok", request["body"]["type"].as_str().unwrap());
-        let body = json!({"type": kind, "in_reply_to": request["body"]["msg_id"]});
-        let reply = json!({"src": request["dest"], "dest": request["src"], "body": body});
-        bench.handle_line(0, node, reply.to_string().as_bytes());
-        bench.handle_timeout(0);
-    }
-
-    assert_eq!(bench.began_us(), Some(0));
-    bench
-}
-
-#[test]
-fn a_run_is_healed_once_its_clients_have_stopped() {
-    let mut bench = started(Vec::new());
-    bench.handle_timeout(SECOND - 1);
-    assert!(!bench.is_healed());
-    bench.handle_timeout(SECOND);
-    assert!(bench.is_healed());
-}
-
-#[test]
-fn a_late_replay_runs_and_records_its_last_operation() {
-    let mut bench = started(vec![Request { at_us: SECOND - 1, client: 0, node: 0, call: Call::Add(7) }]);
-    bench.handle_timeout(SECOND + 5_000);
-    let (settings, history, trace) = bench.finish();
-    let events = recording::events(&history, &trace);
-    let [Event::Request(Request { at_us, call: Call::Add(7), .. })] = events[..] else { panic!("{events:?}") };
-    assert!(at_us < settings.time_limit_us, "the recording can be replayed in turn");
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Wall clocks that are wrong by up to 40 years, while processes are killed and restarted 100 ms later.
 
 use rumormill_core::{Config, Strategy};
-use rumormill_lab::judge;
-use rumormill_lab::judgement::Validity;
-use rumormill_lab::settings::{FaultKind, FaultPlan, SECOND, Settings, Workload};
-use rumormill_lab::sim::{self, Program};
+
+use crate::judge;
+use crate::judgement::Validity;
+use crate::settings::{FaultKind, FaultPlan, SECOND, Settings, Workload};
+use crate::sim::{self, Program};
 
 /// The seed also selects the cluster size, whether nodes have disks, and the pace of the faults.
 fn settings(workload: Workload, seed: u64) -> Settings {
@@ -27,7 +28,7 @@ fn settings(workload: Workload, seed: u64) -> Settings {
 fn wrong_clocks_do_not_block_replication() {
     for workload in [Workload::Broadcast, Workload::PnCounter, Workload::Kv] {
         for strategy in Strategy::ALL {
-            for seed in crate::scale::seeds(20) {
+            for seed in super::scale::seeds(20) {
                 let config = Config { workload: Some(workload.of_node()), strategy, ..Config::default() };
 
                 let done = sim::run(settings(workload, seed), &Program { config, ..Program::default() }).unwrap();

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use rumormill_core::{Config, Strategy};
-use rumormill_lab::fault::parse_schedule;
-use rumormill_lab::judge;
-use rumormill_lab::judgement::{Judgement, Validity};
-use rumormill_lab::recording;
-use rumormill_lab::settings::{FaultKind, FaultPlan, SECOND, Settings, Workload};
-use rumormill_lab::shrink::Case;
-use rumormill_lab::sim::{self, Program, Simulated};
+
+use crate::fault::parse_schedule;
+use crate::judge;
+use crate::judgement::{Judgement, Validity};
+use crate::recording;
+use crate::settings::{FaultKind, FaultPlan, SECOND, Settings, Workload};
+use crate::shrink::Case;
+use crate::sim::{self, Program, Simulated};
 
 fn settings(workload: Workload, seed: u64, faults: FaultPlan) -> Settings {
     Settings {

@@ -3,11 +3,12 @@
 
 use rumormill_core::storage::Limits;
 use rumormill_core::{Config, Strategy};
-use rumormill_lab::fault::parse_schedule;
-use rumormill_lab::judge;
-use rumormill_lab::judgement::Validity;
-use rumormill_lab::settings::{FaultPlan, SECOND, Settings, Workload};
-use rumormill_lab::sim::{self, Program};
+
+use crate::fault::parse_schedule;
+use crate::judge;
+use crate::judgement::Validity;
+use crate::settings::{FaultPlan, SECOND, Settings, Workload};
+use crate::sim::{self, Program};
 
 const MEMBER_DOWN: &str = include_str!("../../examples/member-down.schedule");
 const OLD_DISK: &str = include_str!("../../examples/old-disk.schedule");
