@@ -1,5 +1,5 @@
 //! Wall clocks that are wrong by an hour, a year or decades. Every acknowledged write must reach all nodes, and no node
-//! may adopt a wrong clock. `lab/tests/it/clocks.rs` tests the same with disks.
+//! may adopt a wrong clock. `lab/src/tests/clocks.rs` tests the same with disks.
 
 use rumormill_core::{Change, Config, Strategy, Value};
 use rumormill_sim::EPOCH_US;
