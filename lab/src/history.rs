@@ -10,7 +10,7 @@ use crate::settings::Micros;
 /// A JSON integer or string. `1` and `"1"` are different values.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(untagged)]
-pub enum Scalar {
+pub(crate) enum Scalar {
     /// An integer.
     Int(i64),
     /// A string.
@@ -20,7 +20,7 @@ pub enum Scalar {
 /// A read or a write in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Micro {
+pub(crate) enum Micro {
     /// `["r", key, value]`. The value is `None` before the read runs, and if the key has no value.
     Read(u64, Option<i64>),
     /// `["w", key, value]`. The lab writes each value once per key.
@@ -30,7 +30,7 @@ pub enum Micro {
 /// A client request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "f", content = "value", rename_all = "kebab-case")]
-pub enum Call {
+pub(crate) enum Call {
     /// `echo`
     Echo(String),
     /// `generate`
@@ -74,7 +74,7 @@ pub enum Call {
 impl Call {
     /// Whether the call is part of the preceding operation and is not counted separately.
     #[must_use]
-    pub const fn is_part(&self) -> bool {
+    pub(crate) const fn is_part(&self) -> bool {
         matches!(self, Self::Commit(_))
     }
 }
@@ -82,7 +82,7 @@ impl Call {
 /// A node's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Answer {
+pub(crate) enum Answer {
     /// An acknowledgement without a result: `broadcast_ok`, `add_ok`.
     Done,
     /// `echo_ok`
@@ -112,7 +112,7 @@ pub enum Answer {
 /// The values of a set, as a node listed them. Successive reads repeat the same values, so lists with a common prefix
 /// share memory. A run's memory therefore grows with the number of values, not with values times reads.
 #[derive(Clone)]
-pub struct Elements {
+pub(crate) struct Elements {
     list: Arc<Mutex<Vec<i64>>>,
     len: usize,
 }
@@ -120,36 +120,36 @@ pub struct Elements {
 impl Elements {
     /// The number of values.
     #[must_use]
-    pub const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
     /// Whether the list is empty.
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Calls `visit` with the values. `visit` must not call this method on a list that shares memory with this one.
-    pub fn with<R>(&self, visit: impl FnOnce(&[i64]) -> R) -> R {
+    pub(crate) fn with<R>(&self, visit: impl FnOnce(&[i64]) -> R) -> R {
         visit(&self.list.lock().unwrap_or_else(PoisonError::into_inner)[..self.len])
     }
 
     /// Copies the values into a vector.
     #[must_use]
-    pub fn to_vec(&self) -> Vec<i64> {
+    pub(crate) fn to_vec(&self) -> Vec<i64> {
         self.with(<[i64]>::to_vec)
     }
 
     /// Whether the lists share memory, which implies that the shorter is a prefix of the longer.
     #[must_use]
-    pub fn shares_with(&self, other: &Self) -> bool {
+    pub(crate) fn shares_with(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.list, &other.list)
     }
 
     /// Returns the same values, sharing memory with `before` if one list is a prefix of the other.
     #[must_use]
-    pub fn after(self, before: &Self) -> Self {
+    pub(crate) fn after(self, before: &Self) -> Self {
         let values = self.to_vec();
         let mut list = before.list.lock().unwrap_or_else(PoisonError::into_inner);
         let common = list.len().min(values.len());
@@ -191,7 +191,7 @@ impl Serialize for Elements {
 /// How an operation ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The operation was acknowledged.
     Ok {
         /// The reply.
@@ -213,7 +213,7 @@ pub enum Outcome {
 
 /// Why the outcome of an operation is unknown. In JSON, it is its description.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Doubt {
+pub(crate) enum Doubt {
     /// The operation has not completed.
     InFlight,
     /// Maelstrom's client accepts the reply, but the lab cannot judge it unless it meets this requirement.
@@ -247,7 +247,7 @@ impl Serialize for Doubt {
 /// The phase of the run in which an operation was invoked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Phase {
+pub(crate) enum Phase {
     /// The phase of load and faults.
     Main,
     /// Each client's final read, after the heal and the recovery time. Statistics count it as an operation.
@@ -258,7 +258,7 @@ pub enum Phase {
 
 /// One operation.
 #[derive(Clone, Debug, Serialize)]
-pub struct Op {
+pub(crate) struct Op {
     /// The index in the history, in order of invocation.
     pub index: usize,
     /// The client, from 0. After a timeout, a client continues under a new id.
@@ -290,7 +290,7 @@ impl Op {
 
     /// The reply, if the operation was acknowledged.
     #[must_use]
-    pub fn answer(&self) -> Option<&Answer> {
+    pub(crate) fn answer(&self) -> Option<&Answer> {
         match &self.outcome {
             Outcome::Ok { answer } => Some(answer),
             Outcome::Fail { .. } | Outcome::Info { .. } => None,
@@ -299,21 +299,21 @@ impl Op {
 
     /// Whether the operation may have taken effect: it was acknowledged, or its outcome is unknown.
     #[must_use]
-    pub fn may_have_happened(&self) -> bool {
+    pub(crate) fn may_have_happened(&self) -> bool {
         !matches!(self.outcome, Outcome::Fail { .. })
     }
 }
 
 /// All operations of a run, in order of invocation; `ops[i].index == i`.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct History {
+pub(crate) struct History {
     /// The operations.
     pub ops: Vec<Op>,
 }
 
 impl History {
     /// The operations that statistics include: those of the main phase and the final reads.
-    pub fn counted(&self) -> impl Iterator<Item = &Op> {
+    pub(crate) fn counted(&self) -> impl Iterator<Item = &Op> {
         self.ops.iter().filter(|op| op.phase != Phase::Inspection)
     }
 

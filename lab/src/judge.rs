@@ -42,7 +42,7 @@ const PROTOCOL: &str = "protocol";
 impl Workload {
     /// The checkers that judge a run of this workload, in the order in which their findings are listed.
     #[must_use]
-    pub fn checkers(self) -> Vec<Checker> {
+    pub(crate) fn checkers(self) -> Vec<Checker> {
         let data_type = self.data_type();
         [&BEFORE[..], data_type.checkers(), &AFTER, data_type.statistics()].concat()
     }
@@ -50,7 +50,7 @@ impl Workload {
 
 /// The checkers of all workloads, without duplicates.
 #[must_use]
-pub fn checkers() -> Vec<Checker> {
+pub(crate) fn checkers() -> Vec<Checker> {
     let all = Workload::value_variants().iter().flat_map(|workload| workload.checkers());
     let mut checkers: Vec<Checker> = Vec::new();
     for checker in all {
@@ -63,7 +63,7 @@ pub fn checkers() -> Vec<Checker> {
 
 /// Judges a run.
 #[must_use]
-pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement {
+pub(crate) fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement {
     judge_view(&View::new(settings, history, trace))
 }
 

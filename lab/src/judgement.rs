@@ -4,11 +4,11 @@ use serde::Serialize;
 
 use crate::settings::Micros;
 
-pub use crate::diagnostic::{Diagnostic, Validity};
+pub(crate) use crate::diagnostic::{Diagnostic, Validity};
 
 /// Minimum, quantiles and maximum of a latency in milliseconds: `sorted[min(n - 1, floor(n · q))]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Quantiles {
+pub(crate) struct Quantiles {
     /// The number of samples.
     pub count: usize,
     /// Smallest.
@@ -25,7 +25,7 @@ pub struct Quantiles {
 
 /// Operations of one kind.
 #[derive(Clone, Debug, Serialize)]
-pub struct OpCount {
+pub(crate) struct OpCount {
     /// `broadcast`, `read`, …
     pub kind: String,
     /// Acknowledged.
@@ -40,7 +40,7 @@ pub struct OpCount {
 
 /// An element that was slow to reach all nodes, or never did.
 #[derive(Clone, Debug, Serialize)]
-pub struct Slow {
+pub(crate) struct Slow {
     /// The value.
     pub value: i64,
     /// The node that acknowledged it.
@@ -55,7 +55,7 @@ pub struct Slow {
 
 /// The statistics of Maelstrom's set-full checker, and some that it does not measure.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct SetFigures {
+pub(crate) struct SetFigures {
     /// Adds invoked.
     pub attempted: usize,
     /// Adds acknowledged.
@@ -85,7 +85,7 @@ pub struct SetFigures {
 
 /// Statistics of membership changes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct MemberFigures {
+pub(crate) struct MemberFigures {
     /// New nodes that became members.
     pub joined: usize,
     /// Members that left when they were asked to.
@@ -104,7 +104,7 @@ pub struct MemberFigures {
 
 /// All results of a run, from which it is reported. `results.json` is its serialized form.
 #[derive(Clone, Debug, Serialize)]
-pub struct Judgement {
+pub(crate) struct Judgement {
     /// The worst of the findings that are not ignored.
     pub validity: Validity,
     /// The findings, worst first.

@@ -40,26 +40,26 @@
 //! | `studies::sweep` | compares node settings |
 //! | `studies::coverage` | compares the spread of a value in a large cluster with theory |
 
-pub mod bench;
-pub mod check;
+mod bench;
+mod check;
 pub mod cli;
 mod diagnostic;
-pub mod explore;
-pub mod fault;
-pub mod history;
-pub mod judge;
-pub mod judgement;
-pub mod net;
-pub mod process;
-pub mod recording;
-pub mod report;
+mod explore;
+mod fault;
+mod history;
+mod judge;
+mod judgement;
+mod net;
+mod process;
+mod recording;
+mod report;
 mod samples;
 mod saved;
-pub mod settings;
-pub mod shrink;
-pub mod sim;
+mod settings;
+mod shrink;
+mod sim;
 mod studies;
 #[cfg(test)]
 mod tests;
-pub mod trace;
+mod trace;
 mod workload;

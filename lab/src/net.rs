@@ -7,13 +7,13 @@ use crate::trace::NetCounts;
 
 /// Creates a fault-free network whose endpoints are the nodes followed by the services.
 #[must_use]
-pub fn network<P: Clone>(settings: &Settings) -> Network<P> {
+pub(crate) fn network<P: Clone>(settings: &Settings) -> Network<P> {
     Network::new(settings.seats() + Service::ALL.len(), links(settings), settings.seed)
 }
 
 /// The link properties for these settings.
 #[must_use]
-pub fn links(settings: &Settings) -> Links {
+pub(crate) fn links(settings: &Settings) -> Links {
     let mean_us = settings.latency_us;
     Links {
         delay: match settings.latency_dist {
@@ -32,7 +32,7 @@ pub fn links(settings: &Settings) -> Links {
 
 /// Converts the network's counters to the trace's format.
 #[must_use]
-pub fn counts(counts: &Counts) -> NetCounts {
+pub(crate) fn counts(counts: &Counts) -> NetCounts {
     let Counts { sent, delivered, cut, lost, duplicated, to_dead, bytes, client } = *counts;
     NetCounts { peer_sent: sent, peer_delivered: delivered, cut, lost, duplicated, to_dead, peer_bytes: bytes, client }
 }

@@ -43,7 +43,7 @@ use stalls::StallDetector;
 use stderr::Stderr;
 use stdin::Stdin;
 
-pub use clocks::library as faketime;
+pub(crate) use clocks::library as faketime;
 
 /// The capacity of the queue of lines from all nodes. When it is full, nodes block.
 const MAX_QUEUED_LINES: usize = 65_536;
@@ -66,7 +66,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The program under test.
 #[derive(Clone, Debug)]
-pub struct Program {
+pub(crate) struct Program {
     /// The program that is executed.
     pub path: PathBuf,
     /// Its arguments.
@@ -78,13 +78,13 @@ pub struct Program {
 impl Program {
     /// The program for a node. If several were given, the last one applies.
     #[must_use]
-    pub fn of(&self, node: usize) -> &Self {
+    pub(crate) fn of(&self, node: usize) -> &Self {
         self.others.iter().rev().find(|(other, _)| *other == node).map_or(self, |(_, program)| program)
     }
 }
 
 /// Where logs and progress go during a run.
-pub struct Output<'a> {
+pub(crate) struct Output<'a> {
     /// The user's working directory, as an absolute path.
     pub origin: &'a Path,
     /// An existing folder, as an absolute path, in which the nodes get a working directory and a temporary one.
@@ -105,7 +105,7 @@ pub struct Output<'a> {
 
 /// Whether and how a run continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Go {
+pub(crate) enum Go {
     /// Continue as planned.
     On,
     /// Stop the clients and finish the remaining phases.
@@ -117,7 +117,7 @@ pub enum Go {
 impl Go {
     /// The response to this many user interrupts.
     #[must_use]
-    pub const fn after(interrupts: usize) -> Self {
+    pub(crate) const fn after(interrupts: usize) -> Self {
         match interrupts {
             0 => Self::On,
             1 => Self::WithoutClients,
@@ -175,7 +175,7 @@ struct Processes<'a, 'b> {
 ///
 /// # Errors
 /// The program cannot be started, or a log cannot be written. Any started processes have been killed.
-pub fn run(bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
+pub(crate) fn run(bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
     run_with(bench, program, output, Processes::run)
 }
 

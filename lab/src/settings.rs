@@ -6,13 +6,13 @@ use serde::Serialize;
 
 mod values;
 
-pub use values::{ValueKind, value_of};
+pub(crate) use values::{ValueKind, value_of};
 
 /// Microseconds since the start of the run, on virtual or on real time.
-pub type Micros = u64;
+pub(crate) type Micros = u64;
 
 /// One second.
-pub const SECOND: Micros = 1_000_000;
+pub(crate) const SECOND: Micros = 1_000_000;
 
 /// The time between the heal and the final reads in Maelstrom.
 pub(crate) const MAELSTROM_RECOVERY_US: Micros = 10 * SECOND;
@@ -21,7 +21,7 @@ pub(crate) const MAELSTROM_RECOVERY_US: Micros = 10 * SECOND;
 /// `kv`. Each workload is implemented in the `workload` folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum Workload {
+pub(crate) enum Workload {
     /// `broadcast` and `read`, half and half; checked as a set.
     Broadcast,
     /// `add` of an element and `read`, half and half; checked as a set.
@@ -53,7 +53,7 @@ pub enum Workload {
 /// The distribution of the delay between nodes. Client messages have no delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum LatencyDist {
+pub(crate) enum LatencyDist {
     /// Always the mean.
     #[default]
     Constant,
@@ -66,7 +66,7 @@ pub enum LatencyDist {
 /// How the network delivers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum NetworkMode {
+pub(crate) enum NetworkMode {
     /// As in Maelstrom: a receiver has one message in delivery, and all others wait, including client requests.
     /// Partitions are checked when the receiver dequeues the message.
     #[default]
@@ -79,7 +79,7 @@ pub enum NetworkMode {
 /// The neighbours that the `topology` message assigns. They are only advice: nodes may send to any other node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum Topology {
+pub(crate) enum Topology {
     /// A square grid.
     #[default]
     Grid,
@@ -99,7 +99,7 @@ pub enum Topology {
 /// A kind of injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum FaultKind {
+pub(crate) enum FaultKind {
     /// The network is partitioned temporarily.
     Partition,
     /// A process is killed and restarted with empty memory. It keeps its disk, if it has one.
@@ -131,7 +131,7 @@ pub enum FaultKind {
 impl FaultKind {
     /// Whether this is a disk malfunction.
     #[must_use]
-    pub fn is_of_disk(self) -> bool {
+    pub(crate) fn is_of_disk(self) -> bool {
         matches!(self, Self::DiskSlow | Self::DiskStall | Self::DiskFull | Self::DiskFail)
     }
 }
@@ -139,7 +139,7 @@ impl FaultKind {
 /// A change to a wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum ClockChange {
+pub(crate) enum ClockChange {
     /// The clock jumps by this many microseconds; negative values jump back.
     Jump(i64),
     /// The clock runs at this multiple of real time. At 0 it stops.
@@ -150,7 +150,7 @@ pub enum ClockChange {
 
 impl ClockChange {
     /// Applies the change to a clock.
-    pub fn apply(self, clock: &mut WallClock, now: Micros) {
+    pub(crate) fn apply(self, clock: &mut WallClock, now: Micros) {
         match self {
             Self::Jump(us) => clock.jump(us),
             Self::Rate(rate) => clock.run_at(now, rate),
@@ -162,7 +162,7 @@ impl ClockChange {
 /// How the disk of a node behaves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum DiskState {
+pub(crate) enum DiskState {
     /// The disk works normally.
     #[default]
     Works,
@@ -179,7 +179,7 @@ pub enum DiskState {
 /// Jepsen's four kinds of partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum PartitionKind {
+pub(crate) enum PartitionKind {
     /// One node is isolated.
     One,
     /// A majority and the rest.
@@ -192,12 +192,12 @@ pub enum PartitionKind {
 
 impl PartitionKind {
     /// All kinds.
-    pub const ALL: [Self; 4] = [Self::One, Self::Majority, Self::MinorityThird, Self::MajoritiesRing];
+    pub(crate) const ALL: [Self; 4] = [Self::One, Self::Majority, Self::MinorityThird, Self::MajoritiesRing];
 }
 
 /// Faults of a run.
 #[derive(Clone, Debug, Serialize)]
-pub struct FaultPlan {
+pub(crate) struct FaultPlan {
     /// The kinds of random faults. Each kind has its own timer.
     pub kinds: Vec<FaultKind>,
     /// The mean time between starting and stopping a fault, and vice versa. Gaps are uniform in [0, 2 · interval).
@@ -228,7 +228,7 @@ impl FaultPlan {
 
 /// A line of a schedule file.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Scheduled {
+pub(crate) struct Scheduled {
     /// The time since the clients started.
     pub at_us: Micros,
     /// The event.
@@ -238,7 +238,7 @@ pub struct Scheduled {
 /// A fault as a schedule file names it. Nodes are indices into the node ids.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Planned {
+pub(crate) enum Planned {
     /// A partition of the given kind. If the kind isolates one side, that side contains the victim.
     Partition(PartitionKind, Option<usize>),
     /// These nodes are isolated from the others.
@@ -289,14 +289,14 @@ pub enum Planned {
 impl Planned {
     /// Whether the event changes the membership.
     #[must_use]
-    pub fn is_of_members(&self) -> bool {
+    pub(crate) fn is_of_members(&self) -> bool {
         matches!(self, Self::Join(..) | Self::Leave(_) | Self::Remove(_) | Self::Replace(_))
     }
 }
 
 /// The parameters of a `configure` request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Tuning {
+pub(crate) struct Tuning {
     /// `fanout`
     pub fanout: Option<u32>,
     /// `gossip_interval_ms`
@@ -308,7 +308,7 @@ pub struct Tuning {
 impl Tuning {
     /// The fields of the request, each with a comma before it.
     #[must_use]
-    pub fn fields(&self) -> String {
+    pub(crate) fn fields(&self) -> String {
         let fanout = self.fanout.map(|fanout| format!(r#","fanout":{fanout}"#));
         let interval = self.interval_ms.map(|ms| format!(r#","gossip_interval_ms":{ms}"#));
         let strategy = self.strategy.as_ref().map(|name| format!(r#","strategy":"{name}""#));
@@ -319,7 +319,7 @@ impl Tuning {
 /// The anomalies that transactions must not show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum Consistency {
+pub(crate) enum Consistency {
     /// No G0 (dirty write).
     ReadUncommitted,
     /// Also no G1a (aborted read), G1b (intermediate read) and G1c (circular information flow).
@@ -329,7 +329,7 @@ pub enum Consistency {
 
 /// Everything that decides what happens in a run, except for the program under test.
 #[derive(Clone, Debug, Serialize)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// The client workload.
     pub workload: Workload,
     /// Number of nodes at the start; they are called `n0`, `n1`, …
@@ -405,7 +405,7 @@ pub struct Settings {
 
 /// A service that Maelstrom offers to nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Service {
+pub(crate) enum Service {
     /// A sequentially consistent key-value store.
     SeqKv,
     /// A linearizable key-value store.
@@ -418,11 +418,11 @@ pub enum Service {
 
 impl Service {
     /// All services.
-    pub const ALL: [Self; 4] = [Self::SeqKv, Self::LinKv, Self::LwwKv, Self::LinTso];
+    pub(crate) const ALL: [Self; 4] = [Self::SeqKv, Self::LinKv, Self::LwwKv, Self::LinTso];
 
     /// The service's id in messages.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::SeqKv => "seq-kv",
             Self::LinKv => "lin-kv",
@@ -435,7 +435,7 @@ impl Service {
 impl Settings {
     /// The total number of nodes: the initial ones and those that can join later.
     #[must_use]
-    pub fn seats(&self) -> usize {
+    pub(crate) fn seats(&self) -> usize {
         self.nodes + self.faults.newcomers
     }
 
@@ -446,20 +446,20 @@ impl Settings {
 
     /// Whether nodes join, leave, or are removed or replaced.
     #[must_use]
-    pub fn members_change(&self) -> bool {
+    pub(crate) fn members_change(&self) -> bool {
         self.has_random(FaultKind::Membership) || self.faults.schedule.iter().any(|event| event.what.is_of_members())
     }
 
     /// Whether the wall clock of a node can be wrong.
     #[must_use]
-    pub fn has_wrong_clocks(&self) -> bool {
+    pub(crate) fn has_wrong_clocks(&self) -> bool {
         let planned = self.faults.schedule.iter().any(|event| matches!(event.what, Planned::Clock(..)));
         planned || self.has_random(FaultKind::Clock) || !self.clocks_us.is_empty() || self.has_far_clocks()
     }
 
     /// Whether a wall clock can be so far off that other nodes reject its timestamps.
     #[must_use]
-    pub fn has_far_clocks(&self) -> bool {
+    pub(crate) fn has_far_clocks(&self) -> bool {
         const FAR_US: u64 = 60_000_000;
         let is_far = |event: &Scheduled| match event.what {
             Planned::Clock(_, ClockChange::Jump(us)) => us.unsigned_abs() > FAR_US,
@@ -472,7 +472,7 @@ impl Settings {
 
     /// The id of a node. Indices after the nodes refer to the services.
     #[must_use]
-    pub fn id(&self, node: usize) -> String {
+    pub(crate) fn id(&self, node: usize) -> String {
         match node.checked_sub(self.seats()).and_then(|at| Service::ALL.get(at)) {
             Some(service) => service.name().to_owned(),
             None => format!("n{node}"),
@@ -481,7 +481,7 @@ impl Settings {
 
     /// Whether a value is one of those preloaded into the first node.
     #[must_use]
-    pub fn is_preloaded(&self, value: i64) -> bool {
+    pub(crate) fn is_preloaded(&self, value: i64) -> bool {
         usize::try_from(value).is_ok_and(|value| value < self.preload)
     }
 }

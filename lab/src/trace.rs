@@ -13,15 +13,15 @@ use serde::Serialize;
 
 use crate::settings::{ClockChange, DiskState, Micros, SECOND, Scheduled};
 
-pub use journeys::{End, Journeys};
+pub(crate) use journeys::{End, Journeys};
 
 /// The arrival time of a value that never arrived.
-pub const NEVER: Micros = Micros::MAX;
+pub(crate) const NEVER: Micros = Micros::MAX;
 
 /// A protocol violation by a node. Maelstrom does not report all of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Violation {
+pub(crate) enum Violation {
     /// A line on stdout is not a message: invalid JSON, blank, or without an envelope. Maelstrom stops reading the node
     /// permanently.
     MalformedLine,
@@ -72,14 +72,14 @@ impl Violation {
 
     /// Whether the process failed. Most later findings are consequences of such a failure.
     #[must_use]
-    pub fn is_failure(self) -> bool {
+    pub(crate) fn is_failure(self) -> bool {
         matches!(self, Self::Exit | Self::NoInit | Self::Silent)
     }
 }
 
 /// One protocol violation.
 #[derive(Clone, Debug, Serialize)]
-pub struct Complaint {
+pub(crate) struct Complaint {
     /// The time of the violation.
     pub at_us: Micros,
     /// The node.
@@ -95,7 +95,7 @@ pub struct Complaint {
 
 /// What sets a violation apart from others of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Circumstance {
+pub(crate) enum Circumstance {
     /// The kind describes the violation.
     Ordinary,
     /// The node has answered one of the lab's own requests with a well-formed error.
@@ -106,7 +106,7 @@ pub enum Circumstance {
 
 /// A message between nodes.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct PeerMessage {
+pub(crate) struct PeerMessage {
     /// When it was sent.
     pub sent_us: Micros,
     /// The sender.
@@ -119,7 +119,7 @@ pub struct PeerMessage {
 
 /// A change caused by fault injection.
 #[derive(Clone, Debug, Serialize)]
-pub struct FaultEvent {
+pub(crate) struct FaultEvent {
     /// The time of the change.
     pub at_us: Micros,
     /// The change.
@@ -132,7 +132,7 @@ pub struct FaultEvent {
 /// The kinds of change that fault injection causes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(tag = "what", rename_all = "kebab-case")]
-pub enum FaultChange {
+pub(crate) enum FaultChange {
     /// The network was partitioned.
     Partition {
         /// The number of blocked directed links.
@@ -206,7 +206,7 @@ pub enum FaultChange {
 /// The stages of joining and departing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Step {
+pub(crate) enum Step {
     /// The node's process was started alone, and a member is asked to admit it.
     Starts,
     /// The node lists other members. Clients use it from now on.
@@ -223,7 +223,7 @@ pub enum Step {
 
 /// The member lists that nodes reported.
 #[derive(Clone, Debug, Default)]
-pub struct Views {
+pub(crate) struct Views {
     /// Whether the membership changed during the run, so that there is something to check.
     pub is_judged: bool,
     /// The nodes that must be members at the end.
@@ -247,7 +247,7 @@ pub struct Views {
 /// other live process is known to store. Other nodes may have acknowledged them, and a message in flight may still
 /// restore them.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Death {
+pub(crate) struct Death {
     /// The time of the kill.
     pub at_us: Micros,
     /// The killed node.
@@ -260,7 +260,7 @@ pub struct Death {
 
 /// Network counters.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct NetCounts {
+pub(crate) struct NetCounts {
     /// Messages between nodes, counted when sent.
     pub peer_sent: u64,
     /// Of those, delivered (a duplicate counts again).
@@ -281,7 +281,7 @@ pub struct NetCounts {
 
 /// The scheduling delay of the lab itself on a busy or suspended machine. It is zero in simulation.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct Lateness {
+pub(crate) struct Lateness {
     /// The longest delay.
     pub worst_us: Micros,
     /// When the longest delay occurred.
@@ -292,7 +292,7 @@ pub struct Lateness {
 
 /// Everything that the lab observed apart from the operations.
 #[derive(Clone, Debug, Default)]
-pub struct Trace {
+pub(crate) struct Trace {
     /// When the clients started. Times in the trace are relative to the start of the run, not to this moment.
     pub main_from_us: Micros,
     /// When the clients stopped.
@@ -353,7 +353,7 @@ impl Trace {
 
     /// Converts a time to seconds since the clients started, as reports show it. Earlier times are negative.
     #[must_use]
-    pub fn seconds(&self, at_us: Micros) -> f64 {
+    pub(crate) fn seconds(&self, at_us: Micros) -> f64 {
         (at_us as f64 - self.main_from_us as f64) / SECOND as f64
     }
 }

@@ -61,7 +61,7 @@ pub(crate) use probes::{Probe, Sample};
 pub(crate) use reply::is_message;
 
 /// The timeout for the reply to `init`, as in Maelstrom.
-pub const INIT_TIMEOUT_US: Micros = 10 * SECOND;
+pub(crate) const INIT_TIMEOUT_US: Micros = 10 * SECOND;
 /// The number of complaints kept per kind and node. Further ones are only counted.
 const MAX_COMPLAINTS_PER_KIND: usize = 100;
 /// A complaint quotes at most this many bytes of a line.
@@ -69,7 +69,7 @@ const MAX_EXCERPT_BYTES: usize = 300;
 
 /// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Starts a node's process, with empty memory and with its disk if it has one.
     Start(usize),
     /// Kills the process. The driver must drop any of its output that has not been passed to the bench yet.
@@ -121,7 +121,7 @@ struct Payload {
 
 /// Live statistics for a progress bar.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// The completed fraction of the run, 0 to 1.
     pub share: f64,
     /// The current phase.
@@ -138,7 +138,7 @@ pub struct Progress {
 
 /// A run.
 #[derive(Debug)]
-pub struct Bench {
+pub(crate) struct Bench {
     settings: Settings,
     now: Micros,
     stage: Stage,
@@ -172,7 +172,7 @@ pub struct Bench {
 impl Bench {
     /// Creates a run. Calling [`Bench::handle_timeout`] at time 0 starts it.
     #[must_use]
-    pub fn new(mut settings: Settings) -> Self {
+    pub(crate) fn new(mut settings: Settings) -> Self {
         let newcomers = fault::newcomers(&settings.faults, settings.nodes);
         settings.faults.newcomers = newcomers.max(settings.faults.newcomers);
         Self {
@@ -205,7 +205,7 @@ impl Bench {
     /// Creates a run whose clients make exactly these requests, which must be in time order. The faults come from the
     /// settings.
     #[must_use]
-    pub fn repeating(settings: Settings, requests: Vec<Request>) -> Self {
+    pub(crate) fn repeating(settings: Settings, requests: Vec<Request>) -> Self {
         let mut bench = Self::new(settings);
         bench.clients.repeat(requests);
         bench.trace.journeys.is_replay = true;
@@ -214,43 +214,43 @@ impl Bench {
 
     /// The settings of the run.
     #[must_use]
-    pub fn settings(&self) -> &Settings {
+    pub(crate) fn settings(&self) -> &Settings {
         &self.settings
     }
 
     /// Whether the run is over.
     #[must_use]
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.stage == Stage::Done
     }
 
     /// The reason why the run was aborted, if it was.
     #[must_use]
-    pub fn aborted(&self) -> Option<&str> {
+    pub(crate) fn aborted(&self) -> Option<&str> {
         self.abort.as_deref()
     }
 
     /// Whether the clients have stopped and all faults are healed, so that the nodes must converge.
     #[must_use]
-    pub fn is_healed(&self) -> bool {
+    pub(crate) fn is_healed(&self) -> bool {
         matches!(self.stage, Stage::Quiet | Stage::Views | Stage::FinalReads | Stage::Inspection | Stage::Done)
     }
 
     /// When the clients started. Reports give times relative to this moment.
     #[must_use]
-    pub fn began_us(&self) -> Option<Micros> {
+    pub(crate) fn began_us(&self) -> Option<Micros> {
         (self.stage != Stage::Starting).then_some(self.trace.main_from_us)
     }
 
     /// Whether a node is running and has completed `init`.
     #[must_use]
-    pub fn is_up(&self, node: usize) -> bool {
+    pub(crate) fn is_up(&self, node: usize) -> bool {
         self.cluster.is_up(node)
     }
 
     /// Returns live statistics.
     #[must_use]
-    pub fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> Progress {
         let planned_end_us = self.trace.main_from_us + self.settings.time_limit_us + self.settings.recovery_us;
         let elapsed = self.now as f64 / planned_end_us as f64;
         let (share, stage) = match self.stage {
@@ -275,12 +275,12 @@ impl Bench {
 
     /// The operations so far.
     #[must_use]
-    pub fn history(&self) -> &History {
+    pub(crate) fn history(&self) -> &History {
         &self.clients.history
     }
 
     /// Returns the next action for the driver.
-    pub fn poll_action(&mut self) -> Option<Action> {
+    pub(crate) fn poll_action(&mut self) -> Option<Action> {
         self.cluster.settle(self.now);
         let action = self.actions.pop_front();
         if let Some(Action::Deliver(to, _)) = &action {
@@ -292,7 +292,7 @@ impl Bench {
 
     /// The deadline for calling [`Bench::handle_timeout`]; `None` when the run is over.
     #[must_use]
-    pub fn poll_timeout(&self) -> Option<Micros> {
+    pub(crate) fn poll_timeout(&self) -> Option<Micros> {
         if self.is_done() {
             return None;
         }
@@ -317,7 +317,7 @@ impl Bench {
     }
 
     /// Runs everything that is due. An early call has no effect.
-    pub fn handle_timeout(&mut self, now: Micros) {
+    pub(crate) fn handle_timeout(&mut self, now: Micros) {
         self.cluster.settle(self.now);
         self.now = self.now.max(now);
 
@@ -339,7 +339,7 @@ impl Bench {
     }
 
     /// Stops the load now. The run continues as if its time limit had been reached.
-    pub fn stop_clients(&mut self, now: Micros) {
+    pub(crate) fn stop_clients(&mut self, now: Micros) {
         if self.stage == Stage::Load && now < self.stage_until {
             self.now = self.now.max(now);
             self.end_load_at(self.now);
@@ -353,7 +353,7 @@ impl Bench {
     }
 
     /// Aborts the run. Phases that did not happen cannot be judged.
-    pub fn interrupt(&mut self, now: Micros) {
+    pub(crate) fn interrupt(&mut self, now: Micros) {
         self.stop_clients(now);
         self.now = self.now.max(now);
         self.abort.get_or_insert_with(|| "interrupted".to_owned());
@@ -369,7 +369,7 @@ impl Bench {
     }
 
     /// Records that a process exited on its own; `how` describes the exit.
-    pub fn handle_exit(&mut self, now: Micros, node: usize, how: &str) {
+    pub(crate) fn handle_exit(&mut self, now: Micros, node: usize, how: &str) {
         self.cluster.settle(self.now);
         self.now = self.now.max(now);
         if self.is_done() || self.cluster.is_down(node) {
@@ -390,12 +390,12 @@ impl Bench {
 
     /// The running nodes that have not answered their latest requests.
     #[must_use]
-    pub fn silent(&self) -> Vec<usize> {
+    pub(crate) fn silent(&self) -> Vec<usize> {
         (0..self.settings.seats()).filter(|node| self.cluster.silent_since(*node).is_some()).collect()
     }
 
     /// Records the driver's diagnosis of why a node does not answer.
-    pub fn note_silence(&mut self, node: usize, why: &str) {
+    pub(crate) fn note_silence(&mut self, node: usize, why: &str) {
         let not_up = |complaint: &&mut Complaint| complaint.node == node && complaint.what == Violation::NoInit;
         if let Some(complaint) = self.trace.complaints.iter_mut().find(not_up) {
             why.clone_into(&mut complaint.detail);
@@ -412,7 +412,7 @@ impl Bench {
 
     /// Ends the run and returns its observations. Operations still in flight keep an unknown outcome.
     #[must_use]
-    pub fn finish(mut self) -> (Settings, History, Trace) {
+    pub(crate) fn finish(mut self) -> (Settings, History, Trace) {
         self.cluster.settle(self.now);
         self.trace.end_us = self.now;
         self.drop_backlogs();

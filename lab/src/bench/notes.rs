@@ -11,18 +11,23 @@ impl Bench {
     /// Records which values of the last delivered message the node stored, and its frontier for each node and epoch. A
     /// node may reject values because it does not know the members yet. Drivers with access to node state call this
     /// before the next input.
-    pub fn note_taken(&mut self, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
+    pub(crate) fn note_taken(&mut self, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
         self.cluster.restrict_delivery(values, frontier);
     }
 
     /// Like [`Bench::note_taken`], but for the node's entire state, after the node has resumed and processed its queued
     /// input.
-    pub fn note_held(&mut self, node: usize, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
+    pub(crate) fn note_held(
+        &mut self,
+        node: usize,
+        values: impl Fn(i64) -> bool,
+        frontier: impl Fn(usize, u64) -> u64,
+    ) {
         self.cluster.holdings.stores_only(node, values, frontier);
     }
 
     /// Records that a node rejected the last delivered message because it does not know the sender.
-    pub fn note_refused(&mut self) {
+    pub(crate) fn note_refused(&mut self) {
         self.trace.journeys.rejected.extend(self.operator.last_delivery());
 
         if let Some(unaware) = self.operator.refuse() {
@@ -31,12 +36,12 @@ impl Bench {
     }
 
     /// Records that a node's internal state violated an invariant.
-    pub fn note_unsafe(&mut self, node: usize, detail: String) {
+    pub(crate) fn note_unsafe(&mut self, node: usize, detail: String) {
         self.complain(node, Violation::Unsafe, detail);
     }
 
     /// Records that the driver ran `late_us` late, because the machine was busy or suspended.
-    pub fn note_late(&mut self, now: Micros, late_us: Micros) {
+    pub(crate) fn note_late(&mut self, now: Micros, late_us: Micros) {
         let during_load = (self.stage == Stage::Load).then_some(&mut self.trace.journeys.lateness);
         for late in during_load.into_iter().chain([&mut self.trace.lateness]) {
             late.sum_us += late_us;
@@ -68,12 +73,12 @@ impl Bench {
     }
 
     /// Records a sample of a replica's counter. For drivers with access to node state.
-    pub fn note_total(&mut self, node: usize, total: i64) {
+    pub(crate) fn note_total(&mut self, node: usize, total: i64) {
         self.trace.totals.push((self.now, node, total));
     }
 
     /// Records whether and when the nodes converged. For drivers with access to node state.
-    pub fn note_convergence(&mut self, converged_us: Option<Micros>, diverged: Vec<String>, state_bytes: u64) {
+    pub(crate) fn note_convergence(&mut self, converged_us: Option<Micros>, diverged: Vec<String>, state_bytes: u64) {
         self.trace.state_bytes = state_bytes;
         self.trace.converged_us = converged_us;
         self.trace.diverged = diverged;

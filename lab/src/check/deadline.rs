@@ -183,7 +183,7 @@ fn keyspace_allowance_us(settings: &Settings) -> Micros {
 }
 
 /// The default recovery time: long enough for every fault that the settings allow.
-pub fn recovery_us(settings: &Settings) -> Micros {
+pub(crate) fn recovery_us(settings: &Settings) -> Micros {
     recovery_for(longest_bound_us(settings))
 }
 

@@ -16,7 +16,7 @@ const MAX_LISTED: usize = 3;
 /// Whether a run is valid. A greater value is worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Validity {
+pub(crate) enum Validity {
     /// All checks passed.
     Valid,
     /// The run could not be judged, for example because no node started or nothing was acknowledged.
@@ -50,7 +50,7 @@ pub(crate) struct Mistake {
 
 /// One finding of a checker.
 #[derive(Clone, Debug)]
-pub struct Diagnostic {
+pub(crate) struct Diagnostic {
     /// The checker's name, as `--ignore` accepts it, or `exception` for an exception in a node's log.
     pub checker: &'static str,
     /// Identifies the kind of mistake. Checkers that notice the same mistake use the same name.
@@ -202,7 +202,7 @@ impl Diagnostic {
 
     /// Whether Maelstrom also fails a run for this, so that the finding decides a challenge.
     #[must_use]
-    pub fn is_checked_by_maelstrom(&self) -> bool {
+    pub(crate) fn is_checked_by_maelstrom(&self) -> bool {
         matches!(self.maelstrom, Maelstrom::Checks | Maelstrom::OftenMisses(_) | Maelstrom::AcceptsReply)
     }
 
@@ -241,7 +241,7 @@ impl Diagnostic {
 
     /// The details and the likely cause: "3 values were lost: 17 (acknowledged by n3 at 4.21 s), …".
     #[must_use]
-    pub fn message(&self) -> String {
+    pub(crate) fn message(&self) -> String {
         self.likely_cause().map_or_else(|| self.details.clone(), |cause| format!("{} {cause}", self.details))
     }
 }

@@ -14,7 +14,7 @@ const KEY: &str = "k";
 
 /// A data type that clients write to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, clap::ValueEnum)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// `broadcast`: the set.
     Set,
     /// `add`: the counter.
@@ -27,11 +27,11 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 4] = [Self::Set, Self::Counter, Self::Store, Self::Delete];
+    pub(crate) const ALL: [Self; 4] = [Self::Set, Self::Counter, Self::Store, Self::Delete];
 
     /// The name in trails and on the command line.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Set => "set",
             Self::Counter => "counter",

@@ -48,21 +48,21 @@ use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Config, ConfigError, fixed_storage};
 
-pub use contents::Kind;
+pub(crate) use contents::Kind;
 pub(crate) use search::LimitCounts;
-pub use search::{Progress, run};
-pub use step::{Parcel, Step};
-pub use trail::{Replayed, Trail, replay};
-pub use violation::Violation;
+pub(crate) use search::{Progress, run};
+pub(crate) use step::{Parcel, Step};
+pub(crate) use trail::{Replayed, Trail, replay};
+pub(crate) use violation::Violation;
 
 /// The maximum number of nodes in a search.
-pub const NODES_MAX: usize = 4;
+pub(crate) const NODES_MAX: usize = 4;
 /// The maximum number of writes in a search.
-pub const WRITES_MAX: usize = 8;
+pub(crate) const WRITES_MAX: usize = 8;
 
 fixed_storage! {
     /// The storage of a search. It is small, because every step copies a node.
-    pub struct Few {
+    pub(crate) struct Few {
         // Names that are waiting for the disk take one slot each.
         nodes: 2 * NODES_MAX,
         rows: 12,
@@ -87,7 +87,7 @@ fixed_storage! {
 
 fixed_storage! {
     /// The storage of a node whose capacity is one value and one key.
-    pub struct Fewer { values: 1, keys: 1, ..Few::LIMITS }
+    pub(crate) struct Fewer { values: 1, keys: 1, ..Few::LIMITS }
 }
 
 /// The capacities for rerunning a trail on the heap. They differ from those of the search, to expose behaviour that
@@ -109,7 +109,7 @@ const HEAP_LIMITS: Limits = Limits {
 
 /// The gossip strategies of the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Strategies {
+pub(crate) enum Strategies {
     /// All nodes use `rumor`.
     #[default]
     Rumor,
@@ -130,7 +130,7 @@ pub enum Strategies {
 /// Wall clocks advance with the monotonic clocks. A restarted node keeps its clocks. In the fair run at a leaf, all
 /// clocks advance together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Clocks {
+pub(crate) enum Clocks {
     /// Each node has its own clock, which advances when its timer fires.
     #[default]
     Own,
@@ -140,7 +140,7 @@ pub enum Clocks {
 
 /// The bound of the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub(crate) enum Reach {
     /// All trails of this many steps.
     Depth(u8),
     /// All trails with this many *detours*, which are steps that deviate from the fair schedule. The fair schedule
@@ -152,7 +152,7 @@ pub enum Reach {
 
 /// The parameters of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
+pub(crate) struct Options {
     /// Nodes, 2 to [`NODES_MAX`].
     pub nodes: usize,
     /// The number of nodes that start as a cluster, at least 1; the others start alone. `None` for all.
@@ -266,7 +266,7 @@ impl Options {
     ///
     /// # Errors
     /// A sentence that describes the invalid option.
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         if !(2..=NODES_MAX).contains(&self.nodes) {
             return Err(format!("nodes must be from 2 to {NODES_MAX}, not {}", self.nodes));
         }
@@ -308,7 +308,7 @@ impl Options {
 
 /// A violation and the trail that leads to it.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub(crate) struct Found {
     /// The violation.
     pub violation: Violation,
     /// The shortened trail.
@@ -325,7 +325,7 @@ pub struct Found {
 
 /// Why a search ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub(crate) enum Ended {
     /// The search covered every state within its bound.
     Complete,
     /// The search found a violation.
@@ -342,7 +342,7 @@ pub enum Ended {
 
 /// The result of a search.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub(crate) struct Report {
     /// Why the search ended.
     pub ended: Ended,
     /// The final statistics.
@@ -359,7 +359,7 @@ pub struct Report {
 
 /// Returns the variant name of a core rule that can be disabled.
 #[must_use]
-pub fn rule_name(rule: Rule) -> String {
+pub(crate) fn rule_name(rule: Rule) -> String {
     format!("{rule:?}")
 }
 
@@ -373,7 +373,7 @@ pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
 ///
 /// # Errors
 /// The name is unknown. The message lists the valid names.
-pub fn rule_named(name: &str) -> Result<Rule, String> {
+pub(crate) fn rule_named(name: &str) -> Result<Rule, String> {
     let found = Rule::ALL.into_iter().find(|rule| is_same_name(&rule_name(*rule), name));
     found.ok_or_else(|| {
         let names: Vec<String> = Rule::ALL.into_iter().map(rule_name).collect();

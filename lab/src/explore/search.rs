@@ -36,7 +36,7 @@ const REPORT_EVERY: u32 = 64;
 
 /// The statistics of a search so far.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// The depth, or number of detours, of the current pass.
     pub reach: u8,
     /// Passes that are complete.
@@ -110,7 +110,7 @@ struct Shared<'o> {
 ///
 /// # Errors
 /// The options are invalid.
-pub fn run(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> Result<Report, String> {
+pub(crate) fn run(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> Result<Report, String> {
     options.check()?;
     let recipe = |limits| Recipe::new(options, limits).map_err(|error| format!("the node: {error}"));
     recipe(HEAP_LIMITS)?;

@@ -7,7 +7,7 @@ use super::contents::Kind;
 
 /// Identifies a message by its sender, its receiver and its sequence number on that link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Parcel {
+pub(crate) struct Parcel {
     /// The sender.
     pub from: u8,
     /// The receiver.
@@ -21,7 +21,7 @@ const LISTENER_SHIFT: u32 = 24;
 impl Parcel {
     /// The copy of this message that a third node overhears.
     #[must_use]
-    pub const fn overheard_by(self, listener: u8) -> Self {
+    pub(crate) const fn overheard_by(self, listener: u8) -> Self {
         Self { number: self.number | (listener.saturating_add(1) as u32) << LISTENER_SHIFT, ..self }
     }
 
@@ -34,7 +34,7 @@ impl Parcel {
 
 /// One event in a trail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Step {
+pub(crate) enum Step {
     /// A client writes at a node.
     Write(Kind, u8),
     /// A client asks the first node to let the second one join.

@@ -21,7 +21,7 @@ use super::{Few, HEAP_LIMITS, Options, fair, rule_name, rule_named};
 
 /// A sequence of steps, with the options of the nodes that execute them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trail {
+pub(crate) struct Trail {
     /// The options of the nodes. The search bounds, faults and writes are ignored.
     pub options: Options,
     /// The steps.
@@ -30,7 +30,7 @@ pub struct Trail {
 
 /// The result of replaying a trail.
 #[derive(Clone, Debug)]
-pub struct Replayed {
+pub(crate) struct Replayed {
     /// The first violation, during the trail or in the fair run after it.
     pub violation: Option<Violation>,
     /// The step that caused the violation. `None` if it occurred in the fair run.
@@ -62,7 +62,7 @@ enum Transcript {
 ///
 /// # Errors
 /// The node options are invalid.
-pub fn replay(trail: &Trail, on_heap: bool) -> Result<Replayed, ConfigError> {
+pub(crate) fn replay(trail: &Trail, on_heap: bool) -> Result<Replayed, ConfigError> {
     if on_heap {
         run::<Heap>(trail, HEAP_LIMITS, Transcript::On)
     } else {
@@ -151,7 +151,7 @@ impl Trail {
     /// Removes steps as long as the trail causes the same violation: first long runs of steps, then single steps, until
     /// none can be removed. This is delta debugging (Zeller and Hildebrandt, 2002).
     #[must_use]
-    pub fn shortened(&self, violation: &Violation) -> (Self, Violation) {
+    pub(crate) fn shortened(&self, violation: &Violation) -> (Self, Violation) {
         // A replay alone drops the steps that are impossible or follow the violation.
         let replayed = self.without(&(0..0), violation);
         let (mut best, mut best_violation) = replayed.unwrap_or_else(|| (self.clone(), violation.clone()));

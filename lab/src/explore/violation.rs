@@ -4,7 +4,7 @@ use std::fmt;
 
 /// A violated invariant, with details.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Violation {
+pub(crate) enum Violation {
     /// A node rejected a valid line from a peer or a client.
     Rejected {
         /// The node.
@@ -110,7 +110,7 @@ pub enum Violation {
 impl Violation {
     /// Whether both violate the same invariant, in which case a shorter trail to one also explains the other.
     #[must_use]
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 }

@@ -358,7 +358,7 @@ impl ActiveFaults {
 ///
 /// # Errors
 /// The first invalid event and the reason.
-pub fn check(events: &[Scheduled], nodes: usize) -> Result<(), (Scheduled, String)> {
+pub(crate) fn check(events: &[Scheduled], nodes: usize) -> Result<(), (Scheduled, String)> {
     let mut active = ActiveFaults::new(nodes);
     for event in events {
         active.apply(&event.what).map_err(|why| (event.clone(), why))?;
@@ -368,7 +368,7 @@ pub fn check(events: &[Scheduled], nodes: usize) -> Result<(), (Scheduled, Strin
 
 /// Returns the events of a schedule that are valid when they fall due.
 #[must_use]
-pub fn sensible(events: Vec<Scheduled>, nodes: usize) -> Vec<Scheduled> {
+pub(crate) fn sensible(events: Vec<Scheduled>, nodes: usize) -> Vec<Scheduled> {
     let mut active = ActiveFaults::new(nodes);
     let mut valid = Vec::new();
     for event in events {

@@ -17,7 +17,7 @@ const DIES_AFTER_US: Micros = 100_000;
 /// The number of nodes that can join during a run. With random joins, the total never exceeds the node's default
 /// capacity.
 #[must_use]
-pub fn newcomers(plan: &FaultPlan, nodes: usize) -> usize {
+pub(crate) fn newcomers(plan: &FaultPlan, nodes: usize) -> usize {
     let joined = |what: &Planned| if let Planned::Join(node, _) = what { Some(node + 1) } else { None };
     let planned = plan.schedule.iter().filter_map(|event| joined(&event.what)).max().unwrap_or(0);
 

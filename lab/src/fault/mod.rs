@@ -22,14 +22,14 @@ use rumormill_sim::Cuts;
 
 use crate::settings::{ClockChange, DiskState, Planned, Tuning};
 
-pub use active::{check, sensible};
-pub use members::newcomers;
-pub use nemesis::Nemesis;
-pub use schedule::{at, event_line, parse_event, parse_schedule};
+pub(crate) use active::{check, sensible};
+pub(crate) use members::newcomers;
+pub(crate) use nemesis::Nemesis;
+pub(crate) use schedule::{at, event_line, parse_event, parse_schedule};
 
 /// A fault that is ready to be applied.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// These directed links drop all messages from now on, and all other links are healed.
     Partition {
         /// The blocked links.
@@ -85,7 +85,7 @@ pub enum Fault {
 impl Fault {
     /// Returns the schedule event that reproduces this fault without any random choice.
     #[must_use]
-    pub fn exact(&self) -> Planned {
+    pub(crate) fn exact(&self) -> Planned {
         match self {
             Self::Partition { exact, .. } => exact.clone(),
             Self::Cut { link: (from, to), .. } => Planned::Cut(*from, *to),
@@ -111,7 +111,7 @@ impl Fault {
 
     /// Returns a human-readable description, such as "n3 killed".
     #[must_use]
-    pub fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         match self {
             Self::Partition { label, .. } | Self::Cut { label, .. } => label.clone(),
             Self::Heal => "all links work".to_owned(),

@@ -20,7 +20,7 @@ const DUPLICATE_RATE: f64 = 0.1;
 /// The same plan, node count, seed and start time produce the same faults at the same times, however often the nemesis
 /// is polled. A node is killed or paused only while it is up.
 #[derive(Debug)]
-pub struct Nemesis {
+pub(crate) struct Nemesis {
     active: ActiveFaults,
     /// The generator that picks the nodes to partition.
     rng: XorShiftRng,
@@ -43,7 +43,7 @@ impl Nemesis {
     /// A scheduled event that is invalid when it falls due is skipped; [`super::parse_schedule`] rejects such
     /// schedules.
     #[must_use]
-    pub fn new(plan: &FaultPlan, nodes: usize, seed: u64, start_us: Micros) -> Self {
+    pub(crate) fn new(plan: &FaultPlan, nodes: usize, seed: u64, start_us: Micros) -> Self {
         let is_random = |kind| plan.schedule.is_empty() && plan.kinds.contains(&kind);
         let intermittent = [
             (FaultKind::Partition, Intermittent::Partition),
@@ -84,17 +84,17 @@ impl Nemesis {
     }
 
     /// Records that a joining node has become a member.
-    pub fn has_joined(&mut self, node: usize) {
+    pub(crate) fn has_joined(&mut self, node: usize) {
         self.active.has_joined(node);
     }
 
     /// Records that a leaving node has left.
-    pub fn has_left(&mut self, node: usize) {
+    pub(crate) fn has_left(&mut self, node: usize) {
         self.active.mark_gone(node);
     }
 
     /// Returns the next fault that is due. Call this until it returns `None`.
-    pub fn poll(&mut self, now_us: Micros) -> Option<Fault> {
+    pub(crate) fn poll(&mut self, now_us: Micros) -> Option<Fault> {
         while self.poll_timeout().is_some_and(|due_us| due_us <= now_us) {
             let Some(what) = self.pop_planned() else { continue };
             if let Ok(()) = self.active.apply(&what) {
@@ -106,14 +106,14 @@ impl Nemesis {
 
     /// When the next fault is due.
     #[must_use]
-    pub fn poll_timeout(&self) -> Option<Micros> {
+    pub(crate) fn poll_timeout(&self) -> Option<Micros> {
         let timed = self.timed.front().map(|event| event.at_us);
         let turnover = self.turnover.as_ref().map(Turnover::due_us);
         self.clocks.iter().map(Clock::due_us).chain(timed).chain(turnover).min()
     }
 
     /// Returns the events that heal every active fault, each once. No further faults occur afterwards.
-    pub fn take_back(&mut self) -> Vec<Fault> {
+    pub(crate) fn take_back(&mut self) -> Vec<Fault> {
         self.timed.clear();
         self.clocks.clear();
         self.turnover = None;

@@ -58,7 +58,7 @@ const LAYOUT_NODES_MAX: usize = 100;
 /// # Errors
 /// The message gives the line number, the problem and what is allowed. An event that is invalid at its time, such as
 /// killing a dead node, is also an error.
-pub fn parse_schedule(text: &str, nodes: usize) -> Result<Vec<Scheduled>, String> {
+pub(crate) fn parse_schedule(text: &str, nodes: usize) -> Result<Vec<Scheduled>, String> {
     let mut events = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.split('#').next().unwrap_or_default();
@@ -102,7 +102,7 @@ fn expand_layout(seconds: &str, shape: &[&str], nodes: usize) -> Result<Vec<Sche
 ///
 /// # Errors
 /// The line is malformed. The message says what is allowed.
-pub fn parse_event(line: &str) -> Result<Option<Scheduled>, String> {
+pub(crate) fn parse_event(line: &str) -> Result<Option<Scheduled>, String> {
     let mut words = line.split_whitespace();
     let Some(seconds) = words.next() else {
         return Ok(None);
@@ -118,7 +118,7 @@ pub fn parse_event(line: &str) -> Result<Option<Scheduled>, String> {
 
 /// The line that [`parse_event`] reads as this event.
 #[must_use]
-pub fn event_line(event: &Scheduled) -> String {
+pub(crate) fn event_line(event: &Scheduled) -> String {
     let one = |what: &str, node: &usize| format!("{what} n{node}");
     let several = |what: &str, nodes: &[usize]| {
         std::iter::once(what.to_owned())
@@ -169,7 +169,7 @@ pub fn event_line(event: &Scheduled) -> String {
 
 /// Formats a time for the start of a line: seconds with microsecond precision.
 #[must_use]
-pub fn at(at_us: Micros) -> String {
+pub(crate) fn at(at_us: Micros) -> String {
     format!("{}.{:06}", at_us / SECOND, at_us % SECOND)
 }
 

@@ -18,7 +18,7 @@ const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 
 /// The path of libfaketime, if it is installed.
 #[must_use]
-pub fn library() -> Option<PathBuf> {
+pub(crate) fn library() -> Option<PathBuf> {
     let below = |folder: &str| {
         let inner = fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok).map(|entry| entry.path());
         let folders = std::iter::once(PathBuf::from(folder)).chain(inner.filter(|path| path.is_dir()));

@@ -16,14 +16,14 @@ use crate::settings::{FaultPlan, Micros, Scheduled, Settings};
 use crate::trace::Trace;
 
 /// The name of the file in the results of a run.
-pub const FILE: &str = "events.txt";
+pub(crate) const FILE: &str = "events.txt";
 /// Keys must be below this, or below the number of events if that is larger, because the lab reads every key at the
 /// end.
 const KEYS_MAX: u64 = 10_000;
 
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
+pub(crate) struct Request {
     /// The time since the clients started.
     pub at_us: Micros,
     /// The client, from 0.
@@ -36,7 +36,7 @@ pub struct Request {
 
 /// A request or a fault that the lab applied to the nodes.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Event {
+pub(crate) enum Event {
     /// A client request.
     Request(Request),
     /// An injected fault.
@@ -46,7 +46,7 @@ pub enum Event {
 impl Event {
     /// The time of the event since the clients started.
     #[must_use]
-    pub fn at_us(&self) -> Micros {
+    pub(crate) fn at_us(&self) -> Micros {
         match self {
             Self::Request(request) => request.at_us,
             Self::Fault(fault) => fault.at_us,
@@ -55,7 +55,7 @@ impl Event {
 
     /// The same event at another time.
     #[must_use]
-    pub fn moved(self, at_us: Micros) -> Self {
+    pub(crate) fn moved(self, at_us: Micros) -> Self {
         match self {
             Self::Request(request) => Self::Request(Request { at_us, ..request }),
             Self::Fault(fault) => Self::Fault(Scheduled { at_us, ..fault }),
@@ -78,7 +78,7 @@ impl std::fmt::Display for Event {
 /// The program under test, as the options of `rumormill-lab` describe it. The default is the built-in node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Program {
+pub(crate) struct Program {
     /// `--bin`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bin: Option<String>,
@@ -104,7 +104,7 @@ pub struct Program {
 
 /// A recorded run.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Recording {
+pub(crate) struct Recording {
     /// The space-separated options of `rumormill-lab` that reproduce the settings.
     pub options: String,
     /// The program that was tested.
@@ -115,7 +115,7 @@ pub struct Recording {
 
 /// Extracts the events of a completed run.
 #[must_use]
-pub fn events(history: &History, trace: &Trace) -> Vec<Event> {
+pub(crate) fn events(history: &History, trace: &Trace) -> Vec<Event> {
     let main = history.ops.iter().filter(|op| op.phase == Phase::Main);
     let requests = main.map(|op| {
         let at_us = op.invoked_us.saturating_sub(trace.main_from_us);
@@ -126,21 +126,21 @@ pub fn events(history: &History, trace: &Trace) -> Vec<Event> {
 
 /// Sorts events in the order in which the bench executes them: by time, with faults before requests.
 #[must_use]
-pub fn sorted(mut events: Vec<Event>) -> Vec<Event> {
+pub(crate) fn sorted(mut events: Vec<Event>) -> Vec<Event> {
     events.sort_by_key(|event| (event.at_us(), matches!(event, Event::Request(_))));
     events
 }
 
 /// The faults among some events.
 #[must_use]
-pub fn faults(events: &[Event]) -> Vec<Scheduled> {
+pub(crate) fn faults(events: &[Event]) -> Vec<Scheduled> {
     let fault = |event: &Event| if let Event::Fault(fault) = event { Some(fault.clone()) } else { None };
     events.iter().filter_map(fault).collect()
 }
 
 /// The requests among some events.
 #[must_use]
-pub fn requests(events: &[Event]) -> Vec<Request> {
+pub(crate) fn requests(events: &[Event]) -> Vec<Request> {
     let request = |event: &Event| if let Event::Request(request) = event { Some(request.clone()) } else { None };
     events.iter().filter_map(request).collect()
 }
@@ -149,7 +149,7 @@ pub fn requests(events: &[Event]) -> Vec<Request> {
 ///
 /// # Errors
 /// The first invalid event and the reason.
-pub fn check(events: &[Event], settings: &Settings) -> Result<(), String> {
+pub(crate) fn check(events: &[Event], settings: &Settings) -> Result<(), String> {
     fault::check(&faults(events), settings.nodes).map_err(|(event, why)| format!("'{}': {why}", event_line(&event)))?;
 
     let plan = FaultPlan { schedule: faults(events), ..FaultPlan::default() };

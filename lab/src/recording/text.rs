@@ -25,7 +25,7 @@ const VERSION: &str = "1";
 impl Recording {
     /// Formats the recording as a file.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let mut text = format!("{FIRST}{VERSION}\noptions {}\n", self.options);
         // Neither writing to a string nor serializing plain fields can fail.
         if self.program != Program::default() {
@@ -43,7 +43,7 @@ impl Recording {
     ///
     /// # Errors
     /// A line is malformed. The message has the line number and says what is allowed.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let mut lines = (1..).zip(text.lines());
         let first = lines.next().map(|(_, line)| line.trim_end());
         match first.and_then(|line| line.strip_prefix(FIRST)) {

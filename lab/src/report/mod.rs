@@ -32,7 +32,7 @@ mod limits;
 mod nodes;
 pub(crate) mod page;
 mod parts;
-pub mod plot;
+pub(crate) mod plot;
 mod reservation;
 mod screen;
 pub(crate) mod sequence;
@@ -51,8 +51,8 @@ pub(crate) use challenges::{CHALLENGES, Challenge};
 pub(crate) use lead::{BUILT_IN, Lead, Report};
 pub(crate) use limits::MESSAGES_PER_OP_LIMIT;
 pub(crate) use reservation::{Reservation, Severity, passed};
-pub use screen::headline;
-pub use spacetime::Window;
+pub(crate) use screen::headline;
+pub(crate) use spacetime::Window;
 
 use rumormill_core::{Config, Strategy};
 
@@ -63,7 +63,7 @@ use crate::trace::Trace;
 
 /// A standard configuration of the built-in node. The project has targets only for these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tuning {
+pub(crate) enum Tuning {
     /// Strategy `rumor` with the default options.
     Rumor,
     /// Strategy `relay` with `--profile low-latency`.
@@ -81,7 +81,7 @@ impl Tuning {
 
     /// The standard configuration that `config` matches, if any.
     #[must_use]
-    pub fn of(config: &Config) -> Option<Self> {
+    pub(crate) fn of(config: &Config) -> Option<Self> {
         let shipped = Config::default();
         match (config.strategy, config.gossip_interval_ms) {
             (Strategy::Rumor, None) if config.fanout == shipped.fanout => Some(Self::Rumor),
@@ -94,7 +94,7 @@ impl Tuning {
 
 /// A run to report.
 #[derive(Clone, Copy, Debug)]
-pub struct Run<'a> {
+pub(crate) struct Run<'a> {
     /// The settings of the run.
     pub settings: &'a Settings,
     /// The standard configuration, if all nodes are built-in nodes that share one.
@@ -113,7 +113,7 @@ pub struct Run<'a> {
 
 /// Report metadata that is not part of the run.
 #[derive(Clone, Debug, Default)]
-pub struct About {
+pub(crate) struct About {
     /// The human-readable date of the run; empty if unknown.
     pub date: String,
     /// The part of the run that the spacetime diagram shows; `None` for the part that explains the run best.

@@ -47,7 +47,7 @@ impl Report<'_> {
 
 /// Returns the verdict in one line, with the first failure and any exception that a node logged.
 #[must_use]
-pub fn headline(run: &Run<'_>) -> String {
+pub(crate) fn headline(run: &Run<'_>) -> String {
     let judgement = run.judgement;
     let word = facts::word(judgement.validity);
     let decides =

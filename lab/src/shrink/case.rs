@@ -9,7 +9,7 @@ const MIN_LOAD_US: Micros = 1_000;
 
 /// A candidate run.
 #[derive(Clone, Debug)]
-pub struct Case {
+pub(crate) struct Case {
     /// The settings. The faults are part of the events.
     pub settings: Settings,
     /// The events in time order.
@@ -21,7 +21,7 @@ pub struct Case {
 impl Case {
     /// Creates a case from a run's events.
     #[must_use]
-    pub fn new(settings: &Settings, events: Vec<Event>) -> Self {
+    pub(crate) fn new(settings: &Settings, events: Vec<Event>) -> Self {
         let keep_dead = settings.faults.keep_dead;
         let mut faults = FaultPlan { keep_dead, schedule: recording::faults(&events), ..FaultPlan::default() };
         faults.newcomers = fault::newcomers(&faults, settings.nodes);
@@ -33,7 +33,7 @@ impl Case {
 
     /// Returns the inputs of the run: the settings including the faults, and the client requests.
     #[must_use]
-    pub fn parts(&self) -> (Settings, Vec<Request>) {
+    pub(crate) fn parts(&self) -> (Settings, Vec<Request>) {
         let mut settings = self.settings.clone();
         settings.faults.schedule = recording::faults(&self.events);
         (settings, recording::requests(&self.events))
@@ -41,7 +41,7 @@ impl Case {
 
     /// The minimum duration of the run.
     #[must_use]
-    pub fn length_us(&self) -> Micros {
+    pub(crate) fn length_us(&self) -> Micros {
         self.settings.time_limit_us + self.settings.recovery_us
     }
 

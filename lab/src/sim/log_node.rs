@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 /// A defect to inject into the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Defect {
+pub(crate) enum Defect {
     /// No defect.
     #[default]
     None,
@@ -56,7 +56,7 @@ struct Forwarded {
 
 /// The log node: a state machine without I/O.
 #[derive(Debug, Default)]
-pub struct LogNode {
+pub(crate) struct LogNode {
     defect: Defect,
     id: String,
     nodes: Vec<String>,
@@ -77,18 +77,18 @@ pub struct LogNode {
 impl LogNode {
     /// Creates an empty node.
     #[must_use]
-    pub fn new(defect: Defect) -> Self {
+    pub(crate) fn new(defect: Defect) -> Self {
         Self { defect, ..Self::default() }
     }
 
     /// Returns the node after a restart in which its logs survive on disk.
     #[must_use]
-    pub fn restarted(self) -> Self {
+    pub(crate) fn restarted(self) -> Self {
         Self { logs: self.logs, ..Self::new(self.defect) }
     }
 
     /// Handles a line and appends the resulting lines to `out`. Malformed lines are ignored.
-    pub fn handle_line(&mut self, line: &[u8], out: &mut Vec<Vec<u8>>) {
+    pub(crate) fn handle_line(&mut self, line: &[u8], out: &mut Vec<Vec<u8>>) {
         let Ok(message) = serde_json::from_slice::<Value>(line) else { return };
         let src = &message["src"];
         let body = &message["body"];
@@ -169,7 +169,7 @@ impl LogNode {
     }
 
     /// Sends each peer the messages that it is missing. Called ten times a second.
-    pub fn handle_timeout(&mut self, out: &mut Vec<Vec<u8>>) {
+    pub(crate) fn handle_timeout(&mut self, out: &mut Vec<Vec<u8>>) {
         self.ticks += 1;
         self.waiting.retain(|_, forwarded| forwarded.tick + FORWARD_TIMEOUT_TICKS > self.ticks);
 

@@ -56,43 +56,43 @@ impl Workload {
 
     /// The name as on the command line.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.data_type().name()
     }
 
     /// The corresponding workload of the built-in node.
     #[must_use]
-    pub fn of_node(self) -> rumormill_core::Workload {
+    pub(crate) fn of_node(self) -> rumormill_core::Workload {
         self.data_type().of_node()
     }
 
     /// Whether nodes replicate state. If so, the lab waits for convergence at the end and compares their states.
     #[must_use]
-    pub fn is_replicated(self) -> bool {
+    pub(crate) fn is_replicated(self) -> bool {
         self.data_type().is_replicated()
     }
 
     /// Whether the bench tracks when each value reaches each node.
     #[must_use]
-    pub fn follows_values(self) -> bool {
+    pub(crate) fn follows_values(self) -> bool {
         self.data_type().follows_values()
     }
 
     /// Whether nodes delete entries on their own, using the entries' timestamps.
     #[must_use]
-    pub const fn deletes_what_it_saw(self) -> bool {
+    pub(crate) const fn deletes_what_it_saw(self) -> bool {
         matches!(self, Self::NamedSet | Self::Lease)
     }
 
     /// Whether this workload's clients make such calls.
     #[must_use]
-    pub fn asks(self, call: &Call) -> bool {
+    pub(crate) fn asks(self, call: &Call) -> bool {
         self.data_type().asks(call)
     }
 
     /// The type of a request on the wire.
     #[must_use]
-    pub fn request(self, call: &Call) -> &'static str {
+    pub(crate) fn request(self, call: &Call) -> &'static str {
         self.data_type().request(call)
     }
 }

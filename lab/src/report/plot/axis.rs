@@ -4,7 +4,7 @@ use crate::report::text::grouped;
 
 /// An axis of numbers, linear or logarithmic.
 #[derive(Clone, Debug)]
-pub struct Axis {
+pub(crate) struct Axis {
     /// The quantity on the axis with its unit: "latency, ms".
     pub label: String,
     from: f64,
@@ -17,14 +17,14 @@ pub struct Axis {
 impl Axis {
     /// A linear axis. An empty range becomes one of length 1.
     #[must_use]
-    pub fn linear(label: &str, from: f64, to: f64) -> Self {
+    pub(crate) fn linear(label: &str, from: f64, to: f64) -> Self {
         let to = if to > from { to } else { from + 1.0 };
         Self { label: label.to_owned(), from, to, log: false, below: false }
     }
 
     /// A linear axis from 0 to a little above the largest value.
     #[must_use]
-    pub fn up_to(label: &str, largest: f64) -> Self {
+    pub(crate) fn up_to(label: &str, largest: f64) -> Self {
         Self::linear(label, 0.0, if largest > 0.0 { largest * 1.06 } else { 1.0 })
     }
 
@@ -33,7 +33,7 @@ impl Axis {
     /// # Panics
     /// If `from` is not positive.
     #[must_use]
-    pub fn log(label: &str, from: f64, to: f64) -> Self {
+    pub(crate) fn log(label: &str, from: f64, to: f64) -> Self {
         assert!(from > 0.0, "a logarithmic axis must start above 0");
         let to = if to > from { to } else { from * 10.0 };
         Self { label: label.to_owned(), from, to, log: true, below: false }
@@ -42,7 +42,7 @@ impl Axis {
     /// An axis that fits these values. It is logarithmic if a linear axis would crowd most values near 0. A logarithmic
     /// axis starts at `min`, and smaller values are drawn there.
     #[must_use]
-    pub fn fitting(label: &str, values: &[f64], min: f64) -> Self {
+    pub(crate) fn fitting(label: &str, values: &[f64], min: f64) -> Self {
         let mut sorted: Vec<f64> = values.iter().copied().filter(|value| value.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
         let largest = sorted.last().copied().unwrap_or(0.0);
@@ -59,25 +59,25 @@ impl Axis {
 
     /// Whether the axis is logarithmic.
     #[must_use]
-    pub const fn is_log(&self) -> bool {
+    pub(crate) const fn is_log(&self) -> bool {
         self.log
     }
 
     /// The lower bound.
     #[must_use]
-    pub const fn from(&self) -> f64 {
+    pub(crate) const fn from(&self) -> f64 {
         self.from
     }
 
     /// The upper bound.
     #[must_use]
-    pub const fn to(&self) -> f64 {
+    pub(crate) const fn to(&self) -> f64 {
         self.to
     }
 
     /// The position of a value, clamped to the range from 0 at the start to 1 at the end.
     #[must_use]
-    pub fn share(&self, value: f64) -> f64 {
+    pub(crate) fn share(&self, value: f64) -> f64 {
         let share = if self.log {
             (value.max(self.from).ln() - self.from.ln()) / (self.to.ln() - self.from.ln())
         } else {
@@ -88,7 +88,7 @@ impl Axis {
 
     /// Returns at most about `max` ticks at round values, with their labels.
     #[must_use]
-    pub fn ticks(&self, max: usize) -> Vec<(f64, String)> {
+    pub(crate) fn ticks(&self, max: usize) -> Vec<(f64, String)> {
         if self.log { self.log_ticks(max) } else { self.linear_ticks(max) }
     }
 

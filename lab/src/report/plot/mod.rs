@@ -15,11 +15,11 @@ mod messages;
 mod notes;
 mod render;
 mod sheet;
-pub mod theme;
+pub(crate) mod theme;
 mod tips;
 
-pub use axis::Axis;
-pub use sheet::{Bar, Colour, Lane, Layer, Mark, Moment, Panel, Sheet};
+pub(crate) use axis::Axis;
+pub(crate) use sheet::{Bar, Colour, Lane, Layer, Mark, Moment, Panel, Sheet};
 
 use super::Run;
 use super::timeline::{Interval, KINDS, intervals, kind_name};
@@ -31,14 +31,14 @@ const MAX_MARKS: usize = 3000;
 
 /// All plots of a run that have something to show.
 #[must_use]
-pub fn sheets(run: &Run<'_>) -> Vec<Sheet> {
+pub(crate) fn sheets(run: &Run<'_>) -> Vec<Sheet> {
     let plots = [latency::sheet(run), messages::sheet(run), convergence::sheet(run), coverage::sheet(run)];
     plots.into_iter().flatten().collect()
 }
 
 /// Faults as lanes over an axis of seconds. Each kind has a lane, and a bar names the node that is killed or paused.
 #[must_use]
-pub fn fault_lanes(trace: &Trace) -> Vec<Lane> {
+pub(crate) fn fault_lanes(trace: &Trace) -> Vec<Lane> {
     let intervals = intervals(trace);
     // A partition's full label names the isolated nodes. For other faults the short label is as informative.
     let label = |i: &Interval| if i.kind == FaultKind::Partition { i.label.clone() } else { i.short.clone() };
@@ -56,7 +56,7 @@ pub fn fault_lanes(trace: &Trace) -> Vec<Lane> {
 
 /// The colour of a kind of fault.
 #[must_use]
-pub const fn fault_colour(kind: FaultKind) -> Colour {
+pub(crate) const fn fault_colour(kind: FaultKind) -> Colour {
     match kind {
         FaultKind::Partition => Colour::Purple,
         FaultKind::Kill | FaultKind::KillDisk => Colour::Red,
@@ -71,7 +71,7 @@ pub const fn fault_colour(kind: FaultKind) -> Colour {
 
 /// The phases of a run on an axis of seconds: end of the load, heal, final reads.
 #[must_use]
-pub fn phases(run: &Run<'_>) -> Vec<Moment> {
+pub(crate) fn phases(run: &Run<'_>) -> Vec<Moment> {
     let trace = run.trace;
     let mut moments = vec![(trace.main_until_us, "load ends")];
     if !trace.faults.is_empty() {
@@ -87,7 +87,7 @@ pub fn phases(run: &Run<'_>) -> Vec<Moment> {
 
 /// The time of a run, from its start to its end.
 #[must_use]
-pub fn time_axis(run: &Run<'_>) -> Axis {
+pub(crate) fn time_axis(run: &Run<'_>) -> Axis {
     let last = run.history.ops.iter().map(|op| op.completed_us).max().unwrap_or(0);
     let from = run.trace.seconds(0);
     let to = run.trace.seconds(run.trace.end_us.max(last));
@@ -96,7 +96,7 @@ pub fn time_axis(run: &Run<'_>) -> Axis {
 
 /// Microseconds as seconds.
 #[must_use]
-pub fn in_seconds(us: Micros) -> f64 {
+pub(crate) fn in_seconds(us: Micros) -> f64 {
     us as f64 / SECOND as f64
 }
 

@@ -31,7 +31,7 @@ impl Sheet {
     ///
     /// # Errors
     /// The drawing library failed. No input is known to cause this.
-    pub fn standalone(&self) -> io::Result<String> {
+    pub(crate) fn standalone(&self) -> io::Result<String> {
         standalone(self)
     }
 
@@ -40,7 +40,7 @@ impl Sheet {
     ///
     /// # Errors
     /// As [`Sheet::standalone`].
-    pub fn inline(&self) -> io::Result<[String; 2]> {
+    pub(crate) fn inline(&self) -> io::Result<[String; 2]> {
         Ok([inline(self, WIDE, "wide")?, inline(self, NARROW, "narrow")?])
     }
 }

@@ -4,7 +4,7 @@
 use super::axis::Axis;
 use super::theme::FINE;
 
-pub use super::theme::Colour;
+pub(crate) use super::theme::Colour;
 
 /// A plot. It is drawn at two widths from the same data.
 ///
@@ -25,7 +25,7 @@ pub use super::theme::Colour;
 /// # Ok::<(), std::io::Error>(())
 /// ```
 #[derive(Clone, Debug)]
-pub struct Sheet {
+pub(crate) struct Sheet {
     /// The file name, without extension.
     pub name: String,
     /// Heading.
@@ -40,7 +40,7 @@ pub struct Sheet {
 
 /// A row of intervals above the panels; each shades the panels below it.
 #[derive(Clone, Debug)]
-pub struct Lane {
+pub(crate) struct Lane {
     /// The name shown left of the row.
     pub name: String,
     /// The colour of bars and shades.
@@ -51,7 +51,7 @@ pub struct Lane {
 
 /// An interval on the horizontal axis.
 #[derive(Clone, Debug)]
-pub struct Bar {
+pub(crate) struct Bar {
     /// The start.
     pub from: f64,
     /// The end.
@@ -62,7 +62,7 @@ pub struct Bar {
 
 /// A position on the horizontal axis, shown as a line through all panels.
 #[derive(Clone, Debug)]
-pub struct Moment {
+pub(crate) struct Moment {
     /// The position.
     pub at: f64,
     /// The label above the line. Labels that are too close to each other are joined.
@@ -71,7 +71,7 @@ pub struct Moment {
 
 /// A vertical axis and what is drawn over it.
 #[derive(Clone, Debug)]
-pub struct Panel {
+pub(crate) struct Panel {
     pub(super) y: Axis,
     pub(super) height: i32,
     pub(super) layers: Vec<Layer>,
@@ -82,7 +82,7 @@ pub struct Panel {
 
 /// Points that share a style.
 #[derive(Clone, Debug)]
-pub struct Layer {
+pub(crate) struct Layer {
     pub(super) shape: Shape,
     pub(super) colour: Colour,
     pub(super) opacity: f64,
@@ -102,7 +102,7 @@ pub(super) enum Shape {
 
 /// Shape of a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mark {
+pub(crate) enum Mark {
     /// A filled circle.
     Dot,
     /// An open circle.
@@ -119,11 +119,11 @@ pub enum Mark {
 
 impl Mark {
     /// The marks for successive layers, matching [`Colour::SERIES`].
-    pub const SERIES: [Self; 4] = [Self::Dot, Self::Square, Self::Triangle, Self::Ring];
+    pub(crate) const SERIES: [Self; 4] = [Self::Dot, Self::Square, Self::Triangle, Self::Ring];
 
     /// The open mark that goes with a filled one.
     #[must_use]
-    pub const fn open(self) -> Self {
+    pub(crate) const fn open(self) -> Self {
         match self {
             Self::Dot | Self::Ring => Self::Ring,
             Self::Square | Self::Frame => Self::Frame,
@@ -149,19 +149,19 @@ impl Layer {
 
     /// Points joined by straight lines.
     #[must_use]
-    pub fn line(points: Vec<(f64, f64)>, colour: Colour) -> Self {
+    pub(crate) fn line(points: Vec<(f64, f64)>, colour: Colour) -> Self {
         Self::new(Shape::Line { width: 2 * FINE, dashed: false }, points, colour)
     }
 
     /// Points joined by steps: a value holds until the next point.
     #[must_use]
-    pub fn steps(points: &[(f64, f64)], colour: Colour) -> Self {
+    pub(crate) fn steps(points: &[(f64, f64)], colour: Colour) -> Self {
         Self::line(stairs(points), colour)
     }
 
     /// The area between two curves, given as (x, lower, upper).
     #[must_use]
-    pub fn band(points: &[(f64, f64, f64)], colour: Colour) -> Self {
+    pub(crate) fn band(points: &[(f64, f64, f64)], colour: Colour) -> Self {
         let lower = points.iter().map(|(x, low, _)| (*x, *low)).collect();
         let upper = points.iter().map(|(.., high)| *high).collect();
         Self { upper, opacity: 0.22, ..Self::new(Shape::Band, lower, colour) }
@@ -169,13 +169,13 @@ impl Layer {
 
     /// A mark at each point: a dot, unless [`Layer::shaped`] selects another.
     #[must_use]
-    pub fn marks(points: Vec<(f64, f64)>, colour: Colour) -> Self {
+    pub(crate) fn marks(points: Vec<(f64, f64)>, colour: Colour) -> Self {
         Self::new(Shape::Marks { mark: Mark::Dot, size: 2 * FINE }, points, colour)
     }
 
     /// Sets the mark.
     #[must_use]
-    pub fn shaped(mut self, wanted: Mark) -> Self {
+    pub(crate) fn shaped(mut self, wanted: Mark) -> Self {
         if let Shape::Marks { mark, .. } = &mut self.shape {
             *mark = wanted;
         }
@@ -184,7 +184,7 @@ impl Layer {
 
     /// Makes the line dashed.
     #[must_use]
-    pub fn dashed(mut self) -> Self {
+    pub(crate) fn dashed(mut self) -> Self {
         if let Shape::Line { dashed, .. } = &mut self.shape {
             *dashed = true;
         }
@@ -193,7 +193,7 @@ impl Layer {
 
     /// Uses thin lines and small marks, for dense layers.
     #[must_use]
-    pub fn small(mut self) -> Self {
+    pub(crate) fn small(mut self) -> Self {
         match &mut self.shape {
             Shape::Line { width, .. } => *width = FINE,
             Shape::Marks { size, .. } => *size = FINE + 1,
@@ -204,7 +204,7 @@ impl Layer {
 
     /// Uses thick lines and large marks, for emphasis.
     #[must_use]
-    pub fn large(mut self) -> Self {
+    pub(crate) fn large(mut self) -> Self {
         match &mut self.shape {
             Shape::Line { width, .. } => *width = 3 * FINE,
             Shape::Marks { size, .. } => *size = 4 * FINE,
@@ -215,14 +215,14 @@ impl Layer {
 
     /// Sets the opacity, 0 to 1.
     #[must_use]
-    pub fn opacity(mut self, opacity: f64) -> Self {
+    pub(crate) fn opacity(mut self, opacity: f64) -> Self {
         self.opacity = opacity;
         self
     }
 
     /// Adds the layer to the legend under this name.
     #[must_use]
-    pub fn named(mut self, key: &str) -> Self {
+    pub(crate) fn named(mut self, key: &str) -> Self {
         self.key = Some(key.to_owned());
         self
     }
@@ -231,20 +231,20 @@ impl Layer {
 impl Panel {
     /// An empty panel over a vertical axis.
     #[must_use]
-    pub fn new(y: Axis) -> Self {
+    pub(crate) fn new(y: Axis) -> Self {
         Self { y, height: 300 * FINE, layers: Vec::new(), thresholds: Vec::new(), notes: Vec::new(), tips: Vec::new() }
     }
 
     /// Sets the height in pixels. The default is 300.
     #[must_use]
-    pub fn height(mut self, pixels: i32) -> Self {
+    pub(crate) fn height(mut self, pixels: i32) -> Self {
         self.height = pixels * FINE;
         self
     }
 
     /// Adds a layer on top of the others. A layer without points is omitted, also from the legend.
     #[must_use]
-    pub fn layer(mut self, layer: Layer) -> Self {
+    pub(crate) fn layer(mut self, layer: Layer) -> Self {
         if !layer.points.is_empty() {
             self.layers.push(layer);
         }
@@ -253,21 +253,21 @@ impl Panel {
 
     /// Adds a labelled dashed horizontal line.
     #[must_use]
-    pub fn threshold(mut self, value: f64, label: &str) -> Self {
+    pub(crate) fn threshold(mut self, value: f64, label: &str) -> Self {
         self.thresholds.push((value, label.to_owned()));
         self
     }
 
     /// Adds a label beside a point. Labels that do not fit are omitted, so add the most important first.
     #[must_use]
-    pub fn note(mut self, x: f64, y: f64, text: &str) -> Self {
+    pub(crate) fn note(mut self, x: f64, y: f64, text: &str) -> Self {
         self.notes.push((x, y, text.to_owned()));
         self
     }
 
     /// Adds tooltips at points.
     #[must_use]
-    pub fn tips(mut self, tips: impl IntoIterator<Item = (f64, f64, String)>) -> Self {
+    pub(crate) fn tips(mut self, tips: impl IntoIterator<Item = (f64, f64, String)>) -> Self {
         self.tips.extend(tips);
         self
     }
@@ -276,7 +276,7 @@ impl Panel {
 impl Sheet {
     /// An empty sheet over a horizontal axis.
     #[must_use]
-    pub fn new(name: &str, title: &str, x: Axis) -> Self {
+    pub(crate) fn new(name: &str, title: &str, x: Axis) -> Self {
         Self {
             name: name.to_owned(),
             title: title.to_owned(),
@@ -290,28 +290,28 @@ impl Sheet {
 
     /// Sets the caption, which explains how to read the plot.
     #[must_use]
-    pub fn caption(mut self, caption: &str) -> Self {
+    pub(crate) fn caption(mut self, caption: &str) -> Self {
         caption.clone_into(&mut self.caption);
         self
     }
 
     /// Sets the lanes above the panels. Their intervals shade the panels.
     #[must_use]
-    pub fn lanes(mut self, lanes: Vec<Lane>) -> Self {
+    pub(crate) fn lanes(mut self, lanes: Vec<Lane>) -> Self {
         self.lanes.extend(lanes.into_iter().filter(|lane| !lane.bars.is_empty()));
         self
     }
 
     /// Sets the vertical lines through all panels.
     #[must_use]
-    pub fn moments(mut self, moments: Vec<Moment>) -> Self {
+    pub(crate) fn moments(mut self, moments: Vec<Moment>) -> Self {
         self.moments.extend(moments);
         self
     }
 
     /// Adds a panel below the others.
     #[must_use]
-    pub fn panel(mut self, panel: Panel) -> Self {
+    pub(crate) fn panel(mut self, panel: Panel) -> Self {
         self.panels.push(panel);
         self
     }

@@ -7,21 +7,21 @@
 use std::fmt::Write;
 
 /// Canvas units per pixel at the default size. SVG coordinates are integers, and whole pixels are too coarse.
-pub const FINE: i32 = 2;
+pub(crate) const FINE: i32 = 2;
 
 /// Width of the canvas for a desktop page.
-pub const WIDE: i32 = 960 * FINE;
+pub(crate) const WIDE: i32 = 960 * FINE;
 
 /// The canvas width for a phone: the same font size at less than half the width.
-pub const NARROW: i32 = 390 * FINE;
+pub(crate) const NARROW: i32 = 390 * FINE;
 
 /// The font size.
-pub const TEXT: i32 = 13 * FINE;
+pub(crate) const TEXT: i32 = 13 * FINE;
 
 /// A colour, named by its purpose. The series colours are distinguishable with red-green colour blindness (after Okabe
 /// and Ito), and no plot relies on colour alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Colour {
+pub(crate) enum Colour {
     /// Text and lines that matter most.
     Ink,
     /// Labels of axes.
@@ -48,7 +48,7 @@ pub enum Colour {
 
 impl Colour {
     /// All colours.
-    pub const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Ink,
         Self::Muted,
         Self::Grid,
@@ -63,11 +63,11 @@ impl Colour {
     ];
 
     /// The colours of series, in turn.
-    pub const SERIES: [Self; 6] = [Self::Blue, Self::Orange, Self::Green, Self::Purple, Self::Yellow, Self::Sky];
+    pub(crate) const SERIES: [Self; 6] = [Self::Blue, Self::Orange, Self::Green, Self::Purple, Self::Yellow, Self::Sky];
 
     /// The colour on a light background, as 0xRRGGBB.
     #[must_use]
-    pub const fn light(self) -> u32 {
+    pub(crate) const fn light(self) -> u32 {
         match self {
             Self::Ink => 0x1f_26_2e,
             Self::Muted => 0x57_60_6a,
@@ -85,7 +85,7 @@ impl Colour {
 
     /// The colour on a dark background, as 0xRRGGBB.
     #[must_use]
-    pub const fn dark(self) -> u32 {
+    pub(crate) const fn dark(self) -> u32 {
         match self {
             Self::Ink => 0xe8_ec_f0,
             Self::Muted => 0xa3_ad_b8,
@@ -103,14 +103,14 @@ impl Colour {
 
     /// The light colour in SVG notation, such as `#1F262E`.
     #[must_use]
-    pub fn hex(self) -> String {
+    pub(crate) fn hex(self) -> String {
         format!("#{:06X}", self.light())
     }
 }
 
 /// CSS rules that recolour plots for a dark background. They belong inside `@media (prefers-color-scheme: dark)`.
 #[must_use]
-pub fn dark_rules() -> String {
+pub(crate) fn dark_rules() -> String {
     let mut rules = String::new();
     for colour in Colour::ALL {
         let light = colour.hex();
@@ -123,7 +123,7 @@ pub fn dark_rules() -> String {
 
 /// Estimates the width of a string in canvas units. No font is measured, so leave a margin.
 #[must_use]
-pub fn text_width(text: &str) -> i32 {
+pub(crate) fn text_width(text: &str) -> i32 {
     (text.chars().count() as f64 * f64::from(TEXT) * 0.56).ceil() as i32
 }
 

@@ -22,7 +22,7 @@ use crate::diagnostic::Diagnostic;
 use crate::judgement::Validity;
 use crate::settings::{Micros, SECOND};
 
-pub use window::Window;
+pub(crate) use window::Window;
 
 /// The diagram's file name, without extension.
 pub(super) const NAME: &str = "spacetime";

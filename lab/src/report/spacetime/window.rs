@@ -14,7 +14,7 @@ const FEW_MESSAGES: usize = 4;
 
 /// A requested part of a run.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Window {
+pub(crate) struct Window {
     /// The start, in microseconds since the clients started.
     pub from_us: Micros,
     /// The end.
