@@ -124,12 +124,6 @@ impl Elements {
         self.len
     }
 
-    /// Whether the list is empty.
-    #[must_use]
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
     /// Calls `visit` with the values. `visit` must not call this method on a list that shares memory with this one.
     pub(crate) fn with<R>(&self, visit: impl FnOnce(&[i64]) -> R) -> R {
         visit(&self.list.lock().unwrap_or_else(PoisonError::into_inner)[..self.len])

@@ -11,31 +11,33 @@
 //!                                                               report: screen, JSON, plots, HTML
 //! ```
 //!
-//! Three tools share the command line: the bench, which has most of the modules; the exhaustive search in [`explore`],
+//! The only public item is [`cli::main`]. `cargo doc --document-private-items` shows the modules below.
+//!
+//! Three tools share the command line: the bench, which has most of the modules; the exhaustive search in `explore`,
 //! which is independent of the bench; and `studies`, which aggregate many simulated runs.
 //!
-//! A run is one [`bench::Bench`]. Its inputs are the time and the nodes' output; its outputs are lines to deliver,
-//! nodes to kill, and the next timeout. [`process`] drives it with real processes, and [`sim`] with nodes in virtual
+//! A run is one `bench::Bench`. Its inputs are the time and the nodes' output; its outputs are lines to deliver,
+//! nodes to kill, and the next timeout. `process` drives it with real processes, and `sim` with nodes in virtual
 //! time.
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`settings`] | the parameters of a run |
+//! | `settings` | the parameters of a run |
 //! | `workload` | each data type's calls, requests, replies, checkers and model |
-//! | [`mod@bench`] | the phases of a run, client scheduling, and matching replies to requests |
-//! | [`net`] | configures the network emulator of `rumormill-sim` |
-//! | [`fault`] | decides when each fault occurs |
-//! | [`history`], [`trace`] | the observations of a run |
-//! | [`recording`] | saves a run as a list of events |
-//! | [`shrink`] | minimizes a failing run |
-//! | [`check`] | general checkers, and building blocks for data type checkers |
-//! | [`mod@judge`] | selects and orders the checkers |
+//! | `bench` | the phases of a run, client scheduling, and matching replies to requests |
+//! | `net` | configures the network emulator of `rumormill-sim` |
+//! | `fault` | decides when each fault occurs |
+//! | `history`, `trace` | the observations of a run |
+//! | `recording` | saves a run as a list of events |
+//! | `shrink` | minimizes a failing run |
+//! | `check` | general checkers, and building blocks for data type checkers |
+//! | `judge` | selects and orders the checkers |
 //! | `diagnostic` | a finding of a checker, as data: symptom, evidence and cause |
-//! | [`judgement`] | the result |
-//! | [`report`] | terminal, file and HTML output |
+//! | `judgement` | the result |
+//! | `report` | terminal, file and HTML output |
 //! | `samples` | the sample conversations of an exercise page |
 //! | `saved` | decodes the files that a person has saved |
-//! | [`explore`] | exhaustive search over a few nodes |
+//! | `explore` | exhaustive search over a few nodes |
 //! | `studies::experiments` | answers five questions about the built-in node |
 //! | `studies::sweep` | compares node settings |
 //! | `studies::coverage` | compares the spread of a value in a large cluster with theory |

@@ -175,6 +175,7 @@ struct Processes<'a, 'b> {
 ///
 /// # Errors
 /// The program cannot be started, or a log cannot be written. Any started processes have been killed.
+#[cfg_attr(test, expect(dead_code, reason = "unit tests replace `cli::host`, which calls it"))]
 pub(crate) fn run(bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
     run_with(bench, program, output, Processes::run)
 }

@@ -230,22 +230,10 @@ impl Bench {
         self.abort.as_deref()
     }
 
-    /// Whether the clients have stopped and all faults are healed, so that the nodes must converge.
-    #[must_use]
-    pub(crate) fn is_healed(&self) -> bool {
-        matches!(self.stage, Stage::Quiet | Stage::Views | Stage::FinalReads | Stage::Inspection | Stage::Done)
-    }
-
     /// When the clients started. Reports give times relative to this moment.
     #[must_use]
     pub(crate) fn began_us(&self) -> Option<Micros> {
         (self.stage != Stage::Starting).then_some(self.trace.main_from_us)
-    }
-
-    /// Whether a node is running and has completed `init`.
-    #[must_use]
-    pub(crate) fn is_up(&self, node: usize) -> bool {
-        self.cluster.is_up(node)
     }
 
     /// Returns live statistics.

@@ -22,7 +22,7 @@ const MAX_RESULTS: usize = 3;
 
 /// Wraps a data type's implementation of this checker.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
-    Checker { name: "final-state", meaning: "all nodes end in the same state", run }
+    Checker { name: "final-state", run }
 }
 
 /// The checks that are independent of the data type: nodes whose state differs in memory, and nodes that do not answer.

@@ -15,7 +15,7 @@ use crate::history::Op;
 
 /// Wraps a data type's implementation of this checker, which ends by calling [`findings`].
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
-    Checker { name: "monotonic", meaning: "reads from one process are monotonic", run }
+    Checker { name: "monotonic", run }
 }
 
 /// Builds the finding for reads that returned less than an earlier read from the same process.

@@ -14,7 +14,7 @@ use crate::settings::Micros;
 
 /// Wraps a data type's implementation of this checker.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
-    Checker { name: "phantom", meaning: "reads return only values that were written", run }
+    Checker { name: "phantom", run }
 }
 
 /// The impossible values that reads have returned. The evidence of each begins with the request of its read.

@@ -11,7 +11,7 @@ use super::{Checker, Figures, Found};
 
 /// Wraps a data type's implementation of this checker.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
-    Checker { name: "staleness", meaning: "counts reads that miss a previously acknowledged change; never fails", run }
+    Checker { name: "staleness", run }
 }
 
 /// The reads of the main phase, and the stale ones among them.

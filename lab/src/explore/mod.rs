@@ -51,7 +51,7 @@ use rumormill_core::{Config, ConfigError, fixed_storage};
 pub(crate) use contents::Kind;
 pub(crate) use search::LimitCounts;
 pub(crate) use search::{Progress, run};
-pub(crate) use step::{Parcel, Step};
+pub(crate) use step::Step;
 pub(crate) use trail::{Replayed, Trail, replay};
 pub(crate) use violation::Violation;
 

@@ -21,12 +21,11 @@ fn empty_run_is_unknown_in_every_workload() {
 }
 
 #[test]
-fn checker_names_are_unique_and_consistent() {
+fn checker_names_are_unique() {
     for &workload in Workload::value_variants() {
         let of_workload = workload.checkers();
         for checker in &of_workload {
             assert_eq!(of_workload.iter().filter(|other| other.name == checker.name).count(), 1, "{}", checker.name);
-            assert!(checkers().iter().any(|other| (other.name, other.meaning) == (checker.name, checker.meaning)));
         }
     }
 }
@@ -160,6 +159,6 @@ fn acknowledged_changes_without_an_effect_are_a_mistake_in_every_workload() {
 fn docs_list_every_checker() {
     let docs = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/lab/README.md")).unwrap();
     for checker in checkers() {
-        assert!(docs.contains(&format!("| `{}` | {} |", checker.name, checker.meaning)), "{}", checker.name);
+        assert!(docs.contains(&format!("| `{}` | ", checker.name)), "{}", checker.name);
     }
 }

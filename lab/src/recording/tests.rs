@@ -146,7 +146,8 @@ fn replay_reproduces_every_reply() {
 
             let mut settings = first.settings.clone();
             settings.faults = FaultPlan { schedule: faults(&read), ..FaultPlan::default() };
-            let second = crate::sim::repeat(settings, requests(&read), &program).unwrap();
+            let second =
+                crate::sim::simulate(crate::bench::Bench::repeating(settings, requests(&read)), &program).unwrap();
 
             // The inspection is excluded, because it also reads keys that no transaction named.
             let ops = |history: &History| history.counted().map(|op| format!("{op:?}")).collect::<Vec<_>>();

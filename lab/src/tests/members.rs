@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rumormill_core::{Config, Strategy};
 
+use crate::bench::Bench;
 use crate::fault::parse_schedule;
 use crate::judge;
 use crate::judgement::{Judgement, Validity};
@@ -140,7 +141,8 @@ fn replay_reproduces_the_membership() {
 
     let case = Case::new(&first.settings, recording::events(&first.history, &first.trace));
     let (settings, requests) = case.parts();
-    let again = sim::repeat(settings, requests, &program(Workload::Broadcast, Strategy::Rumor)).unwrap();
+    let bench = Bench::repeating(settings, requests);
+    let again = sim::simulate(bench, &program(Workload::Broadcast, Strategy::Rumor)).unwrap();
 
     let ops = |done: &Simulated| serde_json::to_string(&done.history).unwrap();
     assert_eq!(first.trace.views.listed, again.trace.views.listed);

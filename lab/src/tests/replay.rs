@@ -31,10 +31,12 @@ fn started(requests: Vec<Request>) -> Bench {
 #[test]
 fn a_run_is_healed_once_its_clients_have_stopped() {
     let mut bench = started(Vec::new());
+
     bench.handle_timeout(SECOND - 1);
-    assert!(!bench.is_healed());
     bench.handle_timeout(SECOND);
-    assert!(bench.is_healed());
+
+    let (_, _, trace) = bench.finish();
+    assert_eq!(trace.healed_us, SECOND);
 }
 
 #[test]

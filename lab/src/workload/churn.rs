@@ -76,7 +76,7 @@ impl DataType for Churn {
                 final_state::checker(kv::final_state),
                 phantom::checker(kv::phantom),
                 kv::LWW,
-                Checker { name: "capacity", meaning: "deleted keys do not fill the store", run: capacity },
+                Checker { name: "capacity", run: capacity },
             ]
         }
     }

@@ -66,7 +66,7 @@ impl DataType for Echo {
     }
 
     fn checkers(&self) -> &'static [Checker] {
-        &[Checker { name: "echo", meaning: "every echo is the value that was sent", run: check }]
+        &[Checker { name: "echo", run: check }]
     }
 }
 

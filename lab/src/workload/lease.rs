@@ -79,11 +79,7 @@ impl DataType for Lease {
             &[
                 final_state::checker(super::kv::final_state),
                 phantom::checker(super::kv::phantom),
-                Checker {
-                    name: "lease",
-                    meaning: "no key expires early, and none outlives its ttl for long",
-                    run: check,
-                },
+                Checker { name: "lease", run: check },
             ]
         }
     }

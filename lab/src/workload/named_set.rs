@@ -86,16 +86,7 @@ impl DataType for NamedSet {
     }
 
     fn checkers(&self) -> &'static [Checker] {
-        const {
-            &[
-                final_state::checker(compare_final_reads),
-                Checker {
-                    name: "named-set",
-                    meaning: "only removed elements disappear, and no removed element returns",
-                    run: check,
-                },
-            ]
-        }
+        const { &[final_state::checker(compare_final_reads), Checker { name: "named-set", run: check }] }
     }
 
     /// A node that removes a value that it has seen uses a later timestamp than the add.

@@ -71,7 +71,7 @@ impl DataType for UniqueIds {
     }
 
     fn checkers(&self) -> &'static [Checker] {
-        &[Checker { name: "unique-ids", meaning: "all ids are unique and of one type", run: check }]
+        &[Checker { name: "unique-ids", run: check }]
     }
 }
 

@@ -7,23 +7,6 @@ use super::theme::FINE;
 pub(crate) use super::theme::Colour;
 
 /// A plot. It is drawn at two widths from the same data.
-///
-/// ```
-/// use rumormill_lab::report::plot::{Axis, Colour, Layer, Panel, Sheet};
-///
-/// let measured = vec![(597.0, 0.94), (1816.0, 0.35)];
-/// let floor = (4..40).map(|i| (i as f64 * 50.0, 25.0 / (100.0 * (i as f64 * 0.05 - 0.1 + 1.0 / 48.0)))).collect();
-/// let sheet = Sheet::new("floors", "Messages per operation against latency", Axis::linear("max latency, ms", 0.0, 2000.0))
-///     .caption("Nearer to the line is better.")
-///     .panel(
-///         Panel::new(Axis::up_to("messages per operation", 2.0))
-///             .layer(Layer::line(floor, Colour::Muted).dashed().named("floor of any design"))
-///             .layer(Layer::marks(measured, Colour::Blue).large().named("measured"))
-///             .note(597.0, 0.94, "T = 460"),
-///     );
-/// assert!(sheet.standalone()?.starts_with("<svg"));
-/// # Ok::<(), std::io::Error>(())
-/// ```
 #[derive(Clone, Debug)]
 pub(crate) struct Sheet {
     /// The file name, without extension.

@@ -109,7 +109,7 @@ impl DataType for Counter {
     }
 
     fn checkers(&self) -> &'static [Checker] {
-        const SUMS: Checker = Checker { name: "counter", meaning: "every total is a possible sum", run: sums::check };
+        const SUMS: Checker = Checker { name: "counter", run: sums::check };
         const FINAL_STATE: Checker = final_state::checker(reads::final_state);
         if self.only_grows {
             const { &[FINAL_STATE, monotonic::checker(reads::monotonic), SUMS] }

@@ -124,7 +124,7 @@ impl DataType for Kafka {
     }
 
     fn checkers(&self) -> &'static [Checker] {
-        &[Checker { name: "kafka", meaning: "no anomaly that Maelstrom forbids in a log", run: check }]
+        &[Checker { name: "kafka", run: check }]
     }
 }
 

@@ -133,19 +133,11 @@ impl DataType for Set {
     fn checkers(&self) -> &'static [Checker] {
         const {
             &[
-                Checker {
-                    name: "set-full",
-                    meaning: "Maelstrom's set-full: no element that was known is missing later",
-                    run: set_full::check,
-                },
+                Checker { name: "set-full", run: set_full::check },
                 final_state::checker(reads::final_state),
-                Checker {
-                    name: "convergence",
-                    meaning: "in the end every acknowledged value is at every node",
-                    run: convergence::check,
-                },
+                Checker { name: "convergence", run: convergence::check },
                 phantom::checker(reads::phantom),
-                Checker { name: "duplicates", meaning: "no reply lists a value twice", run: duplicates::check },
+                Checker { name: "duplicates", run: duplicates::check },
                 monotonic::checker(reads::monotonic),
             ]
         }

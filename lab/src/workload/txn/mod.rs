@@ -96,11 +96,7 @@ impl DataType for Txn {
             &[
                 final_state::checker(reads::final_state),
                 phantom::checker(reads::phantom),
-                Checker {
-                    name: "txn",
-                    meaning: "no anomaly that the consistency model forbids",
-                    run: anomalies::check,
-                },
+                Checker { name: "txn", run: anomalies::check },
             ]
         }
     }
