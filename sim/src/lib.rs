@@ -62,19 +62,18 @@ mod toy;
 mod wall;
 
 pub use cluster::{Cluster, Sent};
-pub use crowd::{Crowd, Shared, Sparse};
+pub use crowd::Crowd;
 pub use cuts::Cuts;
 pub use disk::{Condition, Disk, Written};
-pub use frame::Frame;
-pub use joined::Joined;
 pub use machine::Machine;
 pub use network::{Arrival, Counts, Delay, Delivery, Links, Network, Traffic};
 pub use nodes::{Fate, Nodes, Suspension};
-pub use rewrite::rewrite;
 pub use seat::Seat;
-pub use speaker::Speaker;
-pub use state::State;
 pub use wall::WallClock;
+
+// For the lab, the fuzzer and the tests of this workspace. These can change in any release.
+#[doc(hidden)]
+pub use self::{frame::Frame, joined::Joined, rewrite::rewrite, speaker::Speaker, state::State};
 
 /// Microseconds of virtual time, since the start of a run.
 pub type Micros = u64;

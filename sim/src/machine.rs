@@ -10,7 +10,7 @@ use crate::frame::Frame;
 
 /// A node that the simulator can drive: the inputs and outputs of [`Node`], and accessors for its state.
 pub trait Machine {
-    /// Handles a line without its newline, or a compact message in its [`Frame`].
+    /// Handles a line without its newline, or a compact message in the simulator's framing.
     ///
     /// # Errors
     /// The node rejected the input.
