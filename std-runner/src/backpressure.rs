@@ -2,8 +2,7 @@
 
 use rumormill_core::data_type::Application;
 use rumormill_core::{Node, Now};
-
-use crate::disk::{Disk, Write};
+use rumormill_store::node::{Disk, Write};
 
 /// Whether input waits for the disk.
 #[derive(Default)]

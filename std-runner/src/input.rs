@@ -1,11 +1,11 @@
 //! Splits blocks of bytes into lines, with bounded memory.
 
 /// The size of one read, in bytes.
-pub const BLOCK: usize = 128 << 10;
+pub(crate) const BLOCK: usize = 128 << 10;
 
 /// The next part of the input.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Next<'a> {
+pub(crate) enum Next<'a> {
     /// A line, without its newline.
     Line(&'a [u8]),
     /// The end of a line that exceeded the limit and was skipped.
@@ -19,7 +19,7 @@ pub enum Next<'a> {
 /// A line buffer. Lines within one block are not copied. The buffer grows for longer lines, up to the line limit; lines
 /// beyond the limit are skipped.
 #[derive(Debug)]
-pub struct Lines {
+pub(crate) struct Lines {
     bytes: Vec<u8>,
     /// `start..end` is the input that has been read but not yet returned.
     start: usize,
@@ -44,12 +44,12 @@ enum Skipping {
 impl Lines {
     /// Creates a buffer for lines of up to `max_line` bytes.
     #[must_use]
-    pub fn new(max_line: usize) -> Self {
+    pub(crate) fn new(max_line: usize) -> Self {
         Self { bytes: vec![0; BLOCK], start: 0, end: 0, searched: 0, max_line, skipping: Skipping::Nothing }
     }
 
     /// Returns free space to read the next block into. Call it after [`Lines::next_line`] returns [`Next::More`].
-    pub fn room(&mut self) -> &mut [u8] {
+    pub(crate) fn room(&mut self) -> &mut [u8] {
         if self.start == self.end {
             self.reset();
         } else if self.bytes.len() - self.end < BLOCK / 2 {
@@ -93,7 +93,7 @@ impl Lines {
 
     /// Discards all buffered input and returns the number of lines in it. An incomplete line is counted, and its
     /// remainder is skipped when it arrives.
-    pub fn discard(&mut self) -> u64 {
+    pub(crate) fn discard(&mut self) -> u64 {
         let buffered = &self.bytes[self.start..self.end];
         let mut lines = memchr::memchr_iter(b'\n', buffered).count() as u64;
         let ends_mid_line = buffered.last().is_some_and(|byte| *byte != b'\n');
@@ -116,13 +116,13 @@ impl Lines {
     }
 
     /// Records that `count` bytes were read into [`Lines::room`].
-    pub fn filled(&mut self, count: usize) {
+    pub(crate) fn filled(&mut self, count: usize) {
         self.end += count;
     }
 
     /// Returns the next buffered line.
     #[inline]
-    pub fn next_line(&mut self) -> Next<'_> {
+    pub(crate) fn next_line(&mut self) -> Next<'_> {
         let Some(found) = memchr::memchr(b'\n', &self.bytes[self.searched..self.end]) else {
             self.searched = self.end;
             if self.skipping != Skipping::Nothing {
@@ -145,7 +145,7 @@ impl Lines {
     }
 
     /// At end of input, returns the last line if it has no newline.
-    pub fn rest(&mut self) -> Next<'_> {
+    pub(crate) fn rest(&mut self) -> Next<'_> {
         let start = self.start;
         let end = self.end;
         self.start = end;

@@ -8,21 +8,21 @@
 mod backlog;
 mod backpressure;
 mod explanation;
-pub mod input;
+mod input;
+#[doc(hidden)]
 pub mod log;
 pub mod options;
-pub mod output;
+mod output;
 #[doc(hidden)]
 pub mod platform;
 mod process;
-pub mod report;
+mod report;
 mod restart;
-pub mod standstill;
+mod standstill;
 mod stdio;
+#[doc(hidden)]
 pub mod threads;
 mod warnings;
-
-pub use rumormill_store::node as disk;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;

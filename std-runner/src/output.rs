@@ -9,7 +9,7 @@ const RETAINED_BYTES_MAX: usize = 4 << 20;
 
 /// A growable output buffer. Its spare capacity is initialised, so that messages can be encoded directly into it.
 #[derive(Debug)]
-pub struct Output {
+pub(crate) struct Output {
     memory: Vec<u8>,
     len: usize,
 }
@@ -23,24 +23,24 @@ impl Default for Output {
 impl Output {
     /// Returns the buffered bytes.
     #[must_use]
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.memory[..self.len]
     }
 
     /// Returns the number of buffered bytes.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Returns whether the buffer is empty.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Empties the buffer and releases excess memory.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.len = 0;
         self.memory.truncate(RETAINED_BYTES_MAX);
         self.memory.shrink_to(RETAINED_BYTES_MAX);

@@ -7,9 +7,9 @@ use rumormill_core::data_type::Application;
 use rumormill_core::gossip::Cause;
 use rumormill_core::{Instant, Member, Node, NodeIndex, Now, Skipped, Stats, Transmit};
 use rumormill_store::clock::since_boot;
+use rumormill_store::node::{Disk, Write, Written};
 
 use crate::backpressure::Backpressure;
-use crate::disk::{Disk, Write, Written};
 use crate::input::{Lines, Next};
 use crate::restart::OldRequests;
 use crate::stdio::Stdio;

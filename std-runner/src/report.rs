@@ -10,7 +10,7 @@ const SHOWN_BYTES: usize = 160;
 
 /// Rate-limits the log of rejected lines, and counts the suppressed ones.
 #[derive(Debug)]
-pub struct RateLimit {
+pub(crate) struct RateLimit {
     allowed: u32,
     second: Instant,
     suppressed: u64,
@@ -24,7 +24,7 @@ impl Default for RateLimit {
 
 impl RateLimit {
     /// Logs a rejected line, subject to the limit: a burst of ten, then one per second.
-    pub fn rejected(&mut self, why: &dyn Debug, line: &[u8]) {
+    pub(crate) fn rejected(&mut self, why: &dyn Debug, line: &[u8]) {
         self.log(format_args!("{why:?}"), line);
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// The maximum time to wait for input between two clock checks.
-pub const BEAT: Duration = Duration::from_millis(500);
+pub(crate) const BEAT: Duration = Duration::from_millis(500);
 
 /// A longer gap between two checks is a suspension. The threshold is 4 s plus half a [`BEAT`], because a suspension can
 /// start up to one [`BEAT`] after a check. Suspensions over 4.25 s are always detected, those under 3.75 s never.
@@ -17,7 +17,7 @@ const SUSPENSION_THRESHOLD: Duration = Duration::from_millis(4_250);
 
 /// What the process was doing since the last clock check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Activity {
+pub(crate) enum Activity {
     /// Waiting for input, for at most one [`BEAT`].
     Waiting,
     /// Handling lines and timers.
@@ -28,7 +28,7 @@ pub enum Activity {
 
 /// A suspension detector, based on the time of the last check and on `SIGCONT`.
 #[derive(Debug)]
-pub struct Standstill {
+pub(crate) struct Standstill {
     checked: Instant,
     continued: Arc<AtomicBool>,
 }
@@ -37,7 +37,7 @@ impl Standstill {
     /// Starts the detector. If the signal handler cannot be installed, a suspension during a blocked read or write goes
     /// undetected.
     #[must_use]
-    pub fn watch() -> Self {
+    pub(crate) fn watch() -> Self {
         let continued = Arc::new(AtomicBool::new(false));
         if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGCONT, Arc::clone(&continued)) {
             tracing::warn!(%error, "cannot listen for SIGCONT");
@@ -46,7 +46,7 @@ impl Standstill {
     }
 
     /// Returns whether the process was suspended since the last call.
-    pub fn look(&mut self, activity: Activity) -> bool {
+    pub(crate) fn look(&mut self, activity: Activity) -> bool {
         let previous_check = std::mem::replace(&mut self.checked, Instant::now());
         let gap = previous_check.elapsed();
         let continued = self.continued.swap(false, Ordering::Relaxed);

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 
 use rumormill_core::Node;
 use rumormill_core::data_type::Application;
+use rumormill_store::node::{Disk, Write};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-use crate::disk::{Disk, Write};
 use crate::process::Process;
 
 /// How long input pauses for a slow disk before changes are rejected.
