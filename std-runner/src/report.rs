@@ -1,6 +1,6 @@
 //! Rate-limited logging of input lines that cannot be answered.
 
-use std::fmt::{Debug, Display};
+use std::fmt::Display;
 use std::time::Instant;
 
 /// Number of lines logged before the rate limit applies.
@@ -24,11 +24,6 @@ impl Default for RateLimit {
 
 impl RateLimit {
     /// Logs a rejected line, subject to the limit: a burst of ten, then one per second.
-    pub(crate) fn rejected(&mut self, why: &dyn Debug, line: &[u8]) {
-        self.log(format_args!("{why:?}"), line);
-    }
-
-    /// Like [`RateLimit::rejected`], with a sentence as the reason.
     pub(crate) fn log(&mut self, explanation: impl Display, line: &[u8]) {
         let now = Instant::now();
         if now.duration_since(self.second).as_secs() >= 1 {
