@@ -187,7 +187,7 @@ pub(crate) fn recovery_us(settings: &Settings) -> Micros {
     recovery_for(longest_bound_us(settings))
 }
 
-/// The default recovery time at feature levels 1 and 2.
+/// The default recovery time for nodes with the keyspace.
 pub(crate) fn keyspace_recovery_us(settings: &Settings) -> Micros {
     recovery_for(longest_bound_us(settings) + keyspace_allowance_us(settings))
 }

@@ -2,13 +2,16 @@
 
 use crate::cli::lab;
 
+const PLAIN_MAP: &str = "--feature-level 0";
+const KEYSPACE: &str = "--feature-level 2";
+
 /// Whether a run of two partitioned nodes with small stores, which must be invalid, counts as a documented limit.
-fn is_documented_limit(live_keys: usize, feature_level: u8, seconds: u32) -> bool {
+fn is_documented_limit(live_keys: usize, protocol: &str, seconds: u32) -> bool {
     let schedule = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("small-stores.schedule");
     std::fs::write(schedule, "2 partition one n1\n").unwrap();
     let command = format!(
         "sim -w churn --node-count 2 --rate 10 --time-limit {seconds} --write-share 1 --keys {live_keys} \
-         --summary small-stores.txt --schedule small-stores.schedule -- --max-keys 20 --feature-level {feature_level}"
+         --summary small-stores.txt --schedule small-stores.schedule -- --max-keys 20 {protocol}"
     );
 
     let (status, out, err) = lab(&command.split(' ').collect::<Vec<_>>());
@@ -19,9 +22,9 @@ fn is_documented_limit(live_keys: usize, feature_level: u8, seconds: u32) -> boo
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn full_stores_are_a_documented_limit_only_with_tombstones_in_the_plain_map() {
-    assert!(is_documented_limit(2, 0, 60));
-    assert!(!is_documented_limit(100, 0, 12), "no key is deleted");
-    assert!(!is_documented_limit(12, 2, 12), "the live keys do not fit");
+    assert!(is_documented_limit(2, PLAIN_MAP, 60));
+    assert!(!is_documented_limit(100, PLAIN_MAP, 12), "no key is deleted");
+    assert!(!is_documented_limit(12, KEYSPACE, 12), "the live keys do not fit");
 }
 
 #[test]

@@ -20,7 +20,7 @@ const NEW_VALUE: u64 = 100;
 pub struct Client {
     /// The number of requests sent.
     pub requests: u64,
-    pub feature_level: u8,
+    pub has_keyspace: bool,
     random: u64,
     new_values: u64,
     errors: u64,
@@ -28,8 +28,8 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(feature_level: u8) -> Self {
-        Self { feature_level, ..Self::default() }
+    pub fn new(has_keyspace: bool) -> Self {
+        Self { has_keyspace, ..Self::default() }
     }
 
     /// Adds a request to the batch.
@@ -49,7 +49,7 @@ impl Client {
             } else {
                 write!(body, r#""type":"broadcast","message":{value}"#)
             }
-        } else if self.feature_level > 0 && self.requests % 20 == 1 {
+        } else if self.has_keyspace && self.requests % 20 == 1 {
             self.short_lived(&mut body)
         } else {
             match self.below(17) {
@@ -176,7 +176,7 @@ pub struct Peers {
     pub sent: u64,
     /// The number of check-in requests received from the node.
     pub check_ins: u64,
-    feature_level: u8,
+    has_keyspace: bool,
     nodes: [Node<Heap>; 2],
     /// The peers' clock, which runs faster than the node's: two milliseconds per batch.
     now_ms: u64,
@@ -187,19 +187,19 @@ pub struct Peers {
 const IDS: [&str; 3] = ["n1", "n2", "n3"];
 
 impl Peers {
-    pub fn new(feature_level: u8) -> Self {
+    pub fn new(has_keyspace: bool) -> Self {
         let limits = Limits { values: 1 << 16, keys: 8_192, dense_values: 1 << 16, ..Heap::LIMITS };
         let mut nodes = [5, 6].map(|incarnation| {
             let config = Config { incarnation, gossip_interval_ms: Some(1), seed: incarnation, ..Config::default() };
             let mut options = Options::new(config);
             options.limits = Some(limits);
-            options.feature_level = feature_level;
+            options.feature_level = if has_keyspace { 2 } else { 0 };
             Node::with_options(options).expect("the options are valid")
         });
         for (me, node) in IDS[1..].iter().zip(&mut nodes) {
             node.join(me, IDS, now(0)).expect("a cluster");
         }
-        Self { received: 0, sent: 0, check_ins: 0, feature_level, nodes, now_ms: 0, changes: 0, silent: false }
+        Self { received: 0, sent: 0, check_ins: 0, has_keyspace, nodes, now_ms: 0, changes: 0, silent: false }
     }
 
     /// Stops the peers from making changes.
@@ -276,7 +276,7 @@ impl Peers {
             return false;
         };
         self.received += 1;
-        self.check_ins += u64::from(self.feature_level > 0 && is_check_in(line));
+        self.check_ins += u64::from(self.has_keyspace && is_check_in(line));
         let handled = self.nodes[at].handle_line(now(self.now_ms), line.trim_ascii_end().as_bytes());
         handled.expect("a line of a peer");
         true

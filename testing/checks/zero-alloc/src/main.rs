@@ -50,11 +50,11 @@ fn main() -> ExitCode {
     }
     // All command-line arguments are passed to the node.
     let options = Options::parse();
-    let feature_level = options.of_node().feature_level;
-    let (warm_up, counted) = if feature_level > 0 { (PACED_WARM_UP, PACED_COUNTED) } else { (WARM_UP, COUNTED) };
+    let has_keyspace = options.of_node().feature_level > 0;
+    let (warm_up, counted) = if has_keyspace { (PACED_WARM_UP, PACED_COUNTED) } else { (WARM_UP, COUNTED) };
     let mut runner = Runner::start();
-    let mut client = Client::new(feature_level);
-    let mut peers = Peers::new(feature_level);
+    let mut client = Client::new(has_keyspace);
+    let mut peers = Peers::new(has_keyspace);
     runner.run_load(&mut client, &mut peers, warm_up);
     let before = runner.counts();
     let (sent, received) = (peers.sent, peers.received);
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
     runner.run_load(&mut client, &mut peers, counted);
     let seconds = seconds.elapsed().as_secs_f64();
     let after = runner.counts();
-    if feature_level > 0 {
+    if has_keyspace {
         let (check_ins, expired) = (peers.check_ins - check_ins, peers.expired() - expired);
         println!("{check_ins} check-in requests from the node, {expired} expired keys");
         assert!(check_ins > 0 && expired > 0, "the load did not exercise the keyspace");
@@ -136,7 +136,7 @@ impl Runner {
                 client.request(&mut self.batch);
             }
             self.exchange(client, peers, count);
-            if client.feature_level > 0 {
+            if client.has_keyspace {
                 std::thread::sleep(PACED_BATCH_INTERVAL);
             }
         }
