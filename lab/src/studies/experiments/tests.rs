@@ -183,6 +183,11 @@ fn fanout_configures_each_setting() {
     assert!(cost("6/50") > 2.0 * cost("1/200"), "{table:?}");
 }
 
+/// The number in a cell such as "1,250 ms".
+fn number(cell: &str) -> f64 {
+    cell.trim_end_matches(" ms").replace(',', "").parse().unwrap()
+}
+
 #[test]
 fn fanout_names_the_fastest_setting_by_both_counts() {
     // At this rate, the fastest setting under 30 messages per operation exceeds 30 per broadcast.
@@ -200,7 +205,6 @@ fn fanout_names_the_fastest_setting_by_both_counts() {
     let Answer { table, verdict, .. } = fanout::run(&settings, &simulated(Config::default())).unwrap();
 
     // The columns are the setting, the two counts, the bytes and the latency.
-    let number = |cell: &str| cell.trim_end_matches(" ms").replace(',', "").parse::<f64>().unwrap();
     let fastest = |marks: &[&str]| {
         let kept = table.iter().filter(|row| marks.contains(&row.last().unwrap().as_str()));
         kept.min_by(|a, b| number(&a[4]).total_cmp(&number(&b[4]))).unwrap_or_else(|| panic!("{table:?}"))
@@ -216,13 +220,19 @@ fn fanout_names_the_fastest_setting_by_both_counts() {
 }
 
 #[test]
-fn the_time_of_the_slowest_write_is_called_its_convergence() {
-    let settings =
-        Settings { rate: 10.0, time_limit_us: 2 * SECOND, recovery_us: 3 * SECOND, ..settings(Workload::Kv, 0) };
+fn the_verdict_compares_the_slowest_write_with_and_without_the_partition() {
+    let settings = Settings { time_limit_us: 2 * SECOND, recovery_us: 3 * SECOND, ..settings(Workload::Kv, 0) };
 
-    let verdict = kv::run(&settings, &simulated(Config::default())).unwrap().verdict;
+    let Answer { table, verdict, .. } = kv::run(&settings, &simulated(Config::default())).unwrap();
 
-    assert!(verdict.contains(" ms to converge instead of "), "{verdict}");
+    let maxima = table.iter().find(|row| row[0].starts_with("convergence, max")).unwrap();
+    let [_, calm, _, split, _] = &maxima[..] else { panic!("{table:?}") };
+    assert!(verdict.contains(&format!("slowest write took {split} to converge instead of {calm}.")), "{verdict}");
+
+    // The partition lasts eight tenths of the load, and clients write every 20 ms. So the first write within it waits
+    // almost that long for the heal, and no write waits as long on a calm network.
+    let until_heal_ms = 1_600.0 - 20.0;
+    assert!(number(split) >= until_heal_ms && number(calm) < until_heal_ms, "{verdict}");
 }
 
 #[test]
