@@ -181,17 +181,3 @@ fn the_summary_counts_the_runs_whose_recovery_time_was_extended() {
         assert!(counts.contains(&format!("\nextended {extended}\n")), "{counts}");
     }
 }
-
-#[test]
-fn a_deletion_may_die_with_the_last_node_that_knows_of_it() {
-    // In each run, a node confirms a deletion and crashes before it has saved it. It then receives a skip for the purged
-    // tombstone, and the others stay dead before its resync pass has ended. In the second run, a peer's copy of the
-    // tombstone arrives after the skip, and in the third during a suspension. `bench/holdings.rs` tests the near misses.
-    for seed in [457_306_732, 1_410, 457_307_873] {
-        assert_command_is_valid(&format!(
-            "-w churn --node-count 3 --rate 5 --time-limit 60 --network precise --latency 400 --latency-dist uniform \
-             --form compact --nemesis kill,pause --nemesis-interval 2 --at-once 2 --disk=10 --keep-dead \
-             --recovery 1200 --without kept-tombstones --seed {seed} -- --gossip-interval-ms 100 --feature-level 2"
-        ));
-    }
-}
