@@ -31,7 +31,7 @@ const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 ///
 /// Reads large blocks, handles all complete lines in each, and writes once per block. At end of input, it handles a
 /// last line without a newline and pushes pending rumors. Lines queued during a suspension are dropped (see
-/// [`crate::standstill`]).
+/// `standstill.rs`).
 ///
 /// # Errors
 /// Reading or writing failed. A closed stdout is not an error.

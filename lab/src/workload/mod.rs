@@ -2,7 +2,7 @@
 //! and a model of a correct node.
 //!
 //! To add a data type, write such a file, add a variant to [`Workload`], add the match arm to [`Workload::data_type`],
-//! and add its invariants to [`inside`]. No other part of the lab matches on a workload.
+//! and add its invariants to [`mod@inside`]. No other part of the lab matches on a workload.
 
 mod churn;
 mod counter;
