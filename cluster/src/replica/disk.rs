@@ -1,6 +1,7 @@
 //! Writes the core's batches to the log on a blocking thread, one at a time.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
@@ -10,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::config::Config;
 use crate::counts::{Count, Counts};
 use crate::task;
 
@@ -21,11 +23,14 @@ pub(super) struct DiskWriter {
     /// See [`Wiring::disk_guard`](super::Wiring::disk_guard).
     guard: mpsc::Sender<()>,
     counts: Arc<Counts>,
+    /// See [`Config::simulates_full_disk`].
+    simulates_full_disk: fn(&Path) -> bool,
 }
 
 impl DiskWriter {
-    pub(super) fn new(disk: Disk, guard: mpsc::Sender<()>, counts: Arc<Counts>) -> Self {
-        Self { disk, write: None, guard, counts }
+    pub(super) fn new(disk: Disk, guard: mpsc::Sender<()>, config: &Config) -> Self {
+        let counts = Arc::clone(&config.counts);
+        Self { disk, write: None, guard, counts, simulates_full_disk: config.simulates_full_disk }
     }
 
     /// Whether the node has a data directory.
@@ -57,10 +62,10 @@ impl DiskWriter {
         // the data directory as released while the write still holds it.
         let guard = self.guard.clone();
         let counts = Arc::clone(&self.counts);
+        let simulates_full_disk = self.simulates_full_disk;
         self.write = Some(task::spawn_blocking(move || {
             let started = Instant::now();
-            #[cfg(test)]
-            if crate::test_support::disks::is_full(write.folder()) {
+            if simulates_full_disk(write.folder()) {
                 return (write.reject(), guard);
             }
             let written = write.run();

@@ -20,6 +20,7 @@ use crate::protocol::ballot::PrimaryMode;
 use crate::redis::tests::Port;
 use crate::replica::Op;
 use crate::supervisor::Shutdown;
+use crate::test_support::disks::is_full;
 
 pub(super) const NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 const STEP: Duration = Duration::from_millis(50);
@@ -145,6 +146,7 @@ impl World {
             config.clock = Clock::simulated(wall_us);
             config.primary_mode = self.mode;
             config.disk = Disk::new(self.folder.clone());
+            config.simulates_full_disk = is_full;
             (self.configure)(config);
         })
     }
