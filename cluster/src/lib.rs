@@ -152,9 +152,6 @@
 #[warn(missing_docs)]
 mod error;
 
-#[cfg(test)]
-mod test_support;
-
 mod clock;
 
 mod counts;
@@ -212,6 +209,9 @@ pub mod test_util;
 
 #[doc(hidden)]
 pub mod runner;
+
+#[cfg(test)]
+mod test_support;
 
 #[cfg(test)]
 mod tests;

@@ -3,63 +3,18 @@
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
-use rumormill_core::storage::{Heap, Limits, Storage as _};
-use rumormill_core::{Change, Options, Strategy, Value};
+use rumormill_core::{Change, Strategy, Value};
 use rumormill_store::node::Disk;
 use serde_json::{Value as Json, json};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
-use super::{Cluster, Node, in_seconds, key, until};
-use crate::clock::Clock;
-use crate::config::Config;
+use super::{Node, key, until};
 use crate::handle::Handle;
 use crate::keyspace::Stored;
 use crate::replica::Op;
+use crate::test_support::load::{SECOND, Site, VALUE_BYTES, is_ready, throttled, write_for_a_second};
 
-const SECOND: Duration = Duration::from_secs(1);
-/// The overloading writer makes one write of this size per millisecond.
-const VALUE_BYTES: usize = 500;
 const SLOW_JOIN_BYTES: u32 = 4_000_000;
-
-/// A cluster with a latency of 1 ms, whose seed is `n2`.
-struct Site {
-    cluster: Cluster,
-    clock: Clock,
-    strategy: Strategy,
-}
-
-impl Site {
-    fn new(strategy: Strategy) -> Self {
-        let cluster = Cluster::default();
-        cluster.network.set_latency(Duration::from_millis(1));
-        Self { cluster, clock: Clock::simulated(in_seconds(0)), strategy }
-    }
-
-    fn start_with(&self, name: &str, keys: usize, change: impl FnOnce(&mut Config)) -> Node {
-        self.cluster.start_with(name, &["n2"], |config| {
-            let strategy = self.strategy;
-            let incarnation = self.clock.wall_us();
-            config.core = Options::new(rumormill_core::Config { strategy, incarnation, ..Default::default() });
-            let store_text_bytes = keys * 1_000;
-            config.core.limits = Some(Limits { keys, store_text_bytes, text_bytes: 1_000, values: 16, ..Heap::LIMITS });
-            config.core.adaptive_interval = true;
-            config.clock = Clock::simulated(self.clock.wall_us());
-            change(config);
-        })
-    }
-
-    /// Starts members with these capacities for keys. The second one is the seed.
-    async fn form<const N: usize>(&self, keys: [usize; N]) -> [Node; N] {
-        let nodes: [Node; N] = std::array::from_fn(|at| self.start_with(&format!("n{}", at + 1), keys[at], |_| {}));
-        sleep(10 * SECOND).await;
-        assert!(nodes.iter().all(is_ready));
-        nodes
-    }
-}
-
-fn is_ready(node: &Node) -> bool {
-    node.handle.status().readiness().is_ok()
-}
 
 async fn keys(node: &Node) -> usize {
     node.handle.query(|member, _| member.store().map.len()).await.unwrap()
@@ -180,20 +135,6 @@ async fn a_join_over_a_slow_link_transfers_the_data_once() {
     assert_eq!(failures, [""; 0]);
 }
 
-/// Offers one write per millisecond for a second, each after the previous one. Returns how many were made.
-async fn write_for_a_second(node: &Node, next_key: &mut usize) -> usize {
-    let end = Instant::now() + SECOND;
-    let first = *next_key;
-    while Instant::now() < end {
-        let started = Instant::now();
-        let value = Stored::Text("x".repeat(VALUE_BYTES).into());
-        node.handle.execute(Op::Put { key: next_key.to_string(), value, ttl_ms: None }).await.unwrap();
-        *next_key += 1;
-        sleep_until(started + Duration::from_millis(1)).await;
-    }
-    *next_key - first
-}
-
 #[tokio::test(start_paused = true)]
 #[ignore = "slow; the gate runs it"]
 async fn a_slow_member_throttles_the_writer_and_has_bounded_lag() {
@@ -217,26 +158,6 @@ async fn a_slow_member_throttles_the_writer_and_has_bounded_lag() {
 
     // Without back-pressure, the lag would grow by at least 600 keys per second.
     assert!(seconds.iter().all(|(rate, lag)| *rate >= 20 && *lag < 6_000), "{seconds:?}");
-}
-
-/// Starts a cluster in which `n2` has hundreds of writes waiting because of the slow member `n3`. Returns the
-/// handle of `n2`, and a value that keeps the cluster running.
-pub(super) async fn throttled() -> (Handle, impl Sized) {
-    let site = Site::new(Strategy::Relay);
-    let nodes = site.form([30_000; 3]).await;
-    site.cluster.network.set_bandwidth(key("n3"), 200 * VALUE_BYTES as u64);
-    let handle = nodes[1].handle.clone();
-
-    // The throttle starts once the lag has lasted for some seconds.
-    let mut written = 0;
-    for _ in 0..8 {
-        write_for_a_second(&nodes[1], &mut written).await;
-    }
-
-    let value = Stored::Text("x".repeat(VALUE_BYTES).into());
-    let put = |key: usize| Op::Put { key: format!("queued {key}"), value: value.clone(), ttl_ms: None };
-    let writes = handle.submit_batch((0..500).map(put).collect()).await.unwrap();
-    (handle, (nodes, writes))
 }
 
 fn request_lines(bodies: &[Json]) -> impl Stream<Item = String> + use<> {

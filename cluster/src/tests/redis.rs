@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::load::throttled;
 use crate::redis::tests::expect_replies;
+use crate::test_support::load::throttled;
 
 /// Runs a pipeline, checks its replies, and returns how long it took.
 async fn time(cases: &str) -> Duration {
