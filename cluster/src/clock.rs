@@ -32,8 +32,8 @@ impl Clock {
     }
 
     /// Replaces the measurement of suspends.
-    #[cfg(test)]
-    pub(crate) fn with_suspends(self, suspended: fn() -> Duration) -> Self {
+    #[cfg(any(test, feature = "test-support"))]
+    pub fn with_suspends(self, suspended: fn() -> Duration) -> Self {
         Self { suspended, ..self }
     }
 
@@ -66,17 +66,15 @@ impl Clock {
 
 /// Continues both clocks for a short time, with one system clock reading instead of four.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end has jobs"))]
-pub(crate) struct Stopwatch {
+pub struct Stopwatch {
     pub(crate) start: Now,
     started: Instant,
 }
 
-#[cfg(feature = "redis")]
 impl Stopwatch {
     /// The current time, and the microseconds since the start.
     #[inline]
-    pub(crate) fn read(&self) -> (Now, u64) {
+    pub fn read(&self) -> (Now, u64) {
         let elapsed_us = self.started.elapsed().as_micros() as u64;
         let at = rumormill_core::Instant::from_micros(self.start.at.as_micros() + elapsed_us);
         (Now { at, wall_us: self.start.wall_us.map(|wall_us| wall_us + elapsed_us) }, elapsed_us)
@@ -105,6 +103,6 @@ fn time_suspended() -> Duration {
 const FOREVER: Duration = Duration::from_hours(24 * 365 * 100);
 
 /// The deadline for a timeout that starts now. Accepts `Duration::MAX`.
-pub(crate) fn deadline_after(timeout: Duration) -> Instant {
+pub fn deadline_after(timeout: Duration) -> Instant {
     Instant::now() + timeout.min(FOREVER)
 }

@@ -116,7 +116,6 @@
 //! | `axum-0_8` | [`Error`] as an axum response |
 //! | `http` | `Node::admin_service`, the node's HTTP API |
 //! | `metrics` | `Node::metrics`, for Prometheus |
-//! | `redis`, `redis-scripts` | the Redis front end of `rumormill-net`; no public API |
 //! | `test-util` | `test_util::Network`, an in-memory network for tests with tokio's paused clock |
 //!
 //! ## Choosing the TLS provider
@@ -145,8 +144,8 @@
 // `replica/writes.rs` calls `replica/operations.rs`, which calls `rumormill_core::Member::execute` or `transact`. The
 // core's `Node` and `Member` are the local state machine, not the types that this crate exports under those names.
 //
-// Module headers describe the other paths: `redis/mod.rs` a Redis command, `quorum/mod.rs` its confirmation by a
-// majority, and `peers/mod.rs` a join.
+// Module headers describe the other paths: `peers/mod.rs` a join, and `quorum/mod.rs` the confirmation of a Redis command
+// by a majority. The crate `rumormill-redis` runs those commands, through `front_end.rs`.
 //
 // From the bottom layer to the top. A module may only use those before it, which `tests/it/layering.rs` checks.
 #[warn(missing_docs)]
@@ -175,7 +174,6 @@ mod status;
 #[cfg_attr(not(feature = "http"), allow(dead_code, unused_imports, reason = "only HTTP uses lists and the changelog"))]
 mod keyspace;
 
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis clients wait for confirmations"))]
 mod quorum;
 
 mod replica;
@@ -197,9 +195,6 @@ mod access;
 #[cfg(feature = "http")]
 mod http;
 
-#[cfg(feature = "redis")]
-mod redis;
-
 #[warn(missing_docs)]
 mod api;
 
@@ -210,8 +205,12 @@ pub mod test_util;
 #[doc(hidden)]
 pub mod runner;
 
-#[cfg(test)]
-mod test_support;
+#[doc(hidden)]
+pub mod front_end;
+
+#[cfg(any(test, feature = "test-support"))]
+#[doc(hidden)]
+pub mod test_support;
 
 #[cfg(test)]
 mod tests;

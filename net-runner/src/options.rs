@@ -139,7 +139,7 @@ fn eviction_parser() -> impl TypedValueParser<Value = Policy> {
             Policy::AllKeysLru => "The least recently used keys",
             Policy::VolatileLru => "The least recently used keys that have a TTL",
             Policy::VolatileTtl => "The keys that expire first, except recently written ones",
-            _ => "None: a full store rejects writes",
+            Policy::NoEviction => "None: a full store rejects writes",
         })
     };
     let find = |name: String| Policy::ALL.into_iter().find(|policy| policy.name() == name).unwrap_or_default();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::{Args, ValueEnum};
 use rumormill_cluster::runner::address::with_port;
 use rumormill_cluster::runner::ballot::{Endpoint, PrimaryMode};
-use rumormill_cluster::runner::redis::Listener;
+use rumormill_redis::Listener;
 
 use crate::failure::Failure;
 use crate::redis_listeners::{RedisAddress, Sockets};

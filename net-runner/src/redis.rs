@@ -7,7 +7,7 @@ use clap::builder::BoolishValueParser;
 use rumormill_cluster::runner::Handle;
 use rumormill_cluster::runner::access::{self, tls};
 use rumormill_cluster::runner::ballot::{Endpoint, PrimaryMode};
-use rumormill_cluster::runner::redis::{RedisConfig, serve};
+use rumormill_redis::{RedisConfig, serve};
 use tokio::sync::watch;
 
 use crate::failure::Failure;

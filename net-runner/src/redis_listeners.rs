@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use rumormill_cluster::runner::home::expand_home;
-use rumormill_cluster::runner::redis::Listener;
 use rumormill_cluster::runner::tcp;
+use rumormill_redis::Listener;
 
 use crate::failure::Failure;
 use crate::socket::SocketFile;

@@ -2,11 +2,8 @@
 //! files. This module knows the requests of neither.
 
 mod files;
-pub(crate) mod open_files;
+pub mod open_files;
 pub mod tls;
 mod tokens;
 
-pub use tokens::{InForce, Tokens, follow};
-pub(crate) use tokens::{Role, hash, name};
-#[cfg(feature = "redis")]
-pub(crate) use tokens::{TOKEN_RECORD_BYTES, TokenHash};
+pub use tokens::{InForce, Role, TOKEN_RECORD_BYTES, TokenHash, Tokens, follow, hash, name};

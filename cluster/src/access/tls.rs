@@ -13,7 +13,7 @@ use crate::identity::lines;
 use crate::text;
 
 /// The first byte of a TLS handshake.
-pub(crate) const TLS_HANDSHAKE: u8 = 22;
+pub const TLS_HANDSHAKE: u8 = 22;
 
 /// The current TLS configuration.
 pub type InForce = watch::Receiver<Arc<ServerConfig>>;

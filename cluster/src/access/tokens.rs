@@ -14,7 +14,7 @@ const TOKEN_BYTES_MIN: usize = 16;
 
 /// What a token permits. Each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Role {
+pub enum Role {
     Metrics,
     Read,
     Write,
@@ -28,9 +28,9 @@ pub struct Tokens(HashMap<TokenHash, Role>);
 /// The current tokens.
 pub type InForce = watch::Receiver<Tokens>;
 
-pub(crate) type TokenHash = [u8; 32];
+pub type TokenHash = [u8; 32];
 
-pub(crate) fn hash(token: impl AsRef<[u8]>) -> TokenHash {
+pub fn hash(token: impl AsRef<[u8]>) -> TokenHash {
     Sha256::digest(token).into()
 }
 
@@ -56,8 +56,8 @@ fn parse_line(line: &str) -> Result<Option<(TokenHash, Role)>, String> {
 
 impl Tokens {
     /// Parses a file that has no problem.
-    #[cfg(test)]
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    #[cfg(any(test, feature = "test-support"))]
+    pub fn parse(text: &str) -> Result<Self, String> {
         match Self::load(&Ok(vec![text.into()])) {
             Reload::Valid(tokens) => Ok(tokens),
             Reload::Partial { problem, .. } | Reload::Invalid(problem) => Err(problem),
@@ -102,23 +102,21 @@ impl Tokens {
         }
     }
 
-    pub(crate) fn role(&self, token: &TokenHash) -> Option<Role> {
+    pub fn role(&self, token: &TokenHash) -> Option<Role> {
         self.0.get(token).copied()
     }
 }
 
 /// The size of a token's hash and role between nodes.
-#[cfg(feature = "redis")]
-pub(crate) const TOKEN_RECORD_BYTES: usize = size_of::<TokenHash>() + 1;
+pub const TOKEN_RECORD_BYTES: usize = size_of::<TokenHash>() + 1;
 
-#[cfg(feature = "redis")]
 impl Tokens {
     /// A role's code between nodes is its index.
     const ROLES: [Role; 4] = [Role::Metrics, Role::Read, Role::Write, Role::Admin];
 
     /// Returns at least one record, because none would tell the primary that this node requires no token. Without
     /// tokens, that record has an unknown role.
-    pub(crate) fn records(&self) -> impl Iterator<Item = [u8; TOKEN_RECORD_BYTES]> {
+    pub fn records(&self) -> impl Iterator<Item = [u8; TOKEN_RECORD_BYTES]> {
         let placeholder = self.0.is_empty().then_some([u8::MAX; TOKEN_RECORD_BYTES]);
         let records = self.0.iter().map(|(hash, role)| {
             let code = Self::ROLES.iter().take_while(|other| *other != role).count() as u8;
@@ -128,18 +126,18 @@ impl Tokens {
     }
 
     /// Skips tokens with an unknown role.
-    pub(crate) fn from_records(records: &[[u8; TOKEN_RECORD_BYTES]]) -> Self {
+    pub fn from_records(records: &[[u8; TOKEN_RECORD_BYTES]]) -> Self {
         let token = |&[hash @ .., code]: &[u8; TOKEN_RECORD_BYTES]| Some((hash, *Self::ROLES.get(usize::from(code))?));
         Self(records.iter().filter_map(token).collect())
     }
 
     /// Whether each of the `earlier` tokens still has at least its role.
-    pub(crate) fn includes(&self, earlier: &Self) -> bool {
+    pub fn includes(&self, earlier: &Self) -> bool {
         earlier.0.iter().all(|(token, role)| self.role(token) >= Some(*role))
     }
 }
 
-pub(crate) const fn name(role: Role) -> &'static str {
+pub const fn name(role: Role) -> &'static str {
     match role {
         Role::Metrics => "metrics",
         Role::Read => "read",

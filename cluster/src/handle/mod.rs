@@ -28,7 +28,6 @@ use crate::protocol::messages::Messenger;
 use crate::quorum::Quorum;
 use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, Queue, WriteResult};
 use crate::status::{AWAITS_SECOND_MEMBER, Health, NotReady, PAIR, Phase, Status};
-#[cfg(feature = "redis")]
 use crate::transport::Stream;
 
 pub use copies::Required;
@@ -44,7 +43,6 @@ const QUEUED_WRITES_MAX: usize = 16_384;
 /// The steps and the time that one call of [`Handle::sizes`] spends if it can fall back on a recent result.
 const CENSUS_STEPS: usize = 128;
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
-#[cfg(feature = "redis")]
 const STREAM_QUEUE_CAPACITY: usize = 64;
 pub(crate) const COMMAND_QUEUE_CAPACITY: usize = QUEUED_WRITES_MAX + OPEN_BATCHES_MAX;
 
@@ -148,14 +146,12 @@ impl Handle {
         &self.0.counts
     }
 
-    #[cfg(feature = "redis")]
-    pub(crate) fn messenger(&self) -> &Messenger {
+    pub fn messenger(&self) -> &Messenger {
         &self.0.messenger
     }
 
-    #[cfg(feature = "redis")]
     #[inline]
-    pub(crate) fn eviction_policy(&self) -> Policy {
+    pub fn eviction_policy(&self) -> Policy {
         self.0.eviction
     }
 
@@ -164,13 +160,13 @@ impl Handle {
         self.0.eviction != Policy::NoEviction
     }
 
-    pub(crate) fn has_disk(&self) -> bool {
+    pub fn has_disk(&self) -> bool {
         self.0.has_disk
     }
 
     /// Notes for LRU eviction that a client has read the key with this stored form.
     #[inline]
-    pub(crate) fn touch(&self, key: &str) {
+    pub fn touch(&self, key: &str) {
         if let Some(access_times) = &self.0.access_times {
             access_times.touch(key);
         }
@@ -327,8 +323,7 @@ impl Handle {
     }
 
     /// Queues a job, waiting for space if necessary. The job checks admission itself, and is dropped if the node stops.
-    #[cfg(feature = "redis")]
-    pub(crate) async fn submit_job(&self, queue: Queue, job: Box<dyn crate::replica::Job>) {
+    pub async fn submit_job(&self, queue: Queue, job: Box<dyn crate::replica::Job>) {
         let _ = self.sender(queue).send(Command::Job(job)).await;
     }
 
@@ -530,16 +525,14 @@ impl Handle {
     }
 
     /// Opens a byte stream to the Redis primary. Returns `None` if the member is unreachable.
-    #[cfg(feature = "redis")]
-    pub(crate) async fn open_stream(&self, primary: Arc<str>) -> Option<Stream> {
+    pub async fn open_stream(&self, primary: Arc<str>) -> Option<Stream> {
         let (reply, stream) = oneshot::channel();
         self.0.peer_commands.send(PeerCommand::OpenStream(primary, reply)).await.ok()?;
         stream.await.ok()
     }
 
     /// Lets peers open streams to this node, and returns their queue. It closes when the node has stopped.
-    #[cfg(feature = "redis")]
-    pub(crate) async fn accept_streams(&self) -> mpsc::Receiver<Stream> {
+    pub async fn accept_streams(&self) -> mpsc::Receiver<Stream> {
         let (sender, streams) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         let _ = self.0.peer_commands.send(PeerCommand::AcceptStreams(sender)).await;
         streams

@@ -176,7 +176,7 @@ impl Scan {
         now: Now,
     ) -> Vec<Json> {
         let list = &self.list;
-        let mut budget = Budget::new();
+        let mut budget = Budget::default();
         let mut entries = Vec::new();
         let mut previous = None;
         // Adds an entry, or ends the step at its name. Returns whether to continue.

@@ -19,21 +19,23 @@ pub(crate) enum Reading {
 
 /// The work that is left for one step.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub struct Budget {
     entries: usize,
     bytes: usize,
 }
 
-impl Budget {
-    pub(crate) fn new() -> Self {
+impl Default for Budget {
+    fn default() -> Self {
         Self { entries: STEP_ENTRIES, bytes: STEP_BYTES }
     }
+}
 
-    pub(crate) fn is_spent(&self) -> bool {
+impl Budget {
+    pub fn is_spent(&self) -> bool {
         self.entries == 0 || self.bytes == 0
     }
 
-    pub(crate) fn spend(&mut self, entries: usize, bytes: usize) {
+    pub fn spend(&mut self, entries: usize, bytes: usize) {
         self.entries = self.entries.saturating_sub(entries);
         self.bytes = self.bytes.saturating_sub(bytes);
     }
@@ -41,7 +43,7 @@ impl Budget {
     /// The slots from `first` on that one step can visit.
     pub(crate) fn slots(member: &Member<Heap>, first: u32, reading: Reading) -> Range<u32> {
         let map = &member.store().map;
-        let mut budget = Self::new();
+        let mut budget = Self::default();
         let mut end = first;
         while end < slot_count(member) && !budget.is_spent() {
             let occupant = map.occupant(end);

@@ -17,7 +17,6 @@ mod index;
 pub(crate) mod json;
 mod lists;
 mod resync;
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end scans"))]
 pub(crate) mod scan;
 mod subject;
 #[cfg(test)]
@@ -46,13 +45,15 @@ use scan::ScanIndex;
 use subject::Subject;
 use versions::Versions;
 
-pub(crate) use budget::{Budget, Reading, STEP_BYTES, slot_count};
+pub use budget::Budget;
+pub(crate) use budget::{Reading, STEP_BYTES, slot_count};
 pub use census::Sizes;
 pub(crate) use changelog::{Change, Changelog, Filter};
 pub use entry::Stored;
 pub(crate) use entry::{Cached, List, Name};
 pub(crate) use index::Index;
-pub(crate) use subject::{Content, CounterInfo, KeyInfo, plain_entry, plain_name, type_name, written_ttl_ms};
+pub use subject::type_name;
+pub(crate) use subject::{Content, CounterInfo, KeyInfo, plain_entry, plain_name, written_ttl_ms};
 pub(crate) use usage::{Group, Usage, UsageScan};
 pub(crate) use watch::{MapWatch, Subscription};
 

@@ -34,7 +34,7 @@ impl Resync {
         }
 
         let Self::Removing { last } = self else { return false };
-        let mut budget = Budget::new();
+        let mut budget = Budget::default();
         while !budget.is_spent() {
             let Some(subject) = index.subject_after(last.as_ref()) else { return true };
             if !subject.exists(member, now) {

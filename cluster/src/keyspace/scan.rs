@@ -16,7 +16,7 @@ const BUILD_BATCH_SIZE: u32 = 4_096;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The position of a key in a scan. All nodes of a cluster must agree on it, so the function must not change.
-pub(crate) fn position_of(key: &Key<'_>) -> u32 {
+pub fn position_of(key: &Key<'_>) -> u32 {
     let mix = |hash: u64, word: u64| {
         let product = u128::from(hash ^ word) * 0x9e37_79b9_7f4a_7c15;
         (product >> 64) as u64 ^ product as u64
@@ -39,9 +39,9 @@ fn key_of<'a>(view: View<'a, Heap>, database: u8, entry: u64) -> Option<Key<'a>>
     view.key_in(entry as u32).filter(|key| key.database() == database && u64::from(position_of(key)) == entry >> 32)
 }
 
-/// See the [module](self).
+/// The keys of each database, in the order of `SCAN`.
 #[derive(Debug, Default)]
-pub(crate) struct ScanIndex {
+pub struct ScanIndex {
     databases: [BTreeSet<u64>; COUNTER_DATABASE as usize],
     /// The slots that the build has visited; `u32::MAX` once it is complete.
     built_slots: u32,
@@ -92,7 +92,7 @@ impl ScanIndex {
     }
 
     /// Indexes the next batch of slots, and returns whether the index is complete.
-    pub(crate) fn build(&mut self, view: View<'_, Heap>) -> bool {
+    pub fn build(&mut self, view: View<'_, Heap>) -> bool {
         self.used_at = Some(Instant::now());
         let end = view.slots().min(self.built_slots.saturating_add(BUILD_BATCH_SIZE));
         for (slot, key) in (self.built_slots..end).filter_map(|slot| Some((slot, view.key_in(slot)?))) {
@@ -107,7 +107,7 @@ impl ScanIndex {
 
     /// Visits keys from `cursor` on until `visit` returns false, and then the remaining keys of the same position.
     /// Returns the next cursor, or 0 at the end. The index must be complete.
-    pub(crate) fn page(
+    pub fn page(
         &self,
         view: View<'_, Heap>,
         database: u8,

@@ -128,7 +128,7 @@ impl<'a> Content<'a> {
 }
 
 /// The name of a type in the HTTP API and in messages.
-pub(crate) fn type_name(kind: Kind) -> &'static str {
+pub fn type_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Hash => "hash",
         Kind::Set => "set",

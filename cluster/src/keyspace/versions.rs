@@ -9,7 +9,7 @@ use rumormill_core::typed::Key;
 
 /// The keys that are watched, or were recently.
 #[derive(Debug, Default)]
-pub(crate) struct Versions {
+pub struct Versions {
     counters: HashMap<Box<str>, Weak<AtomicU64>>,
     /// The size at which the keys that nobody watches are removed.
     release_at: usize,
@@ -17,7 +17,7 @@ pub(crate) struct Versions {
 
 /// The version of a key at some time.
 #[derive(Debug)]
-pub(crate) struct Version {
+pub struct Version {
     counter: Arc<AtomicU64>,
     /// The value of the counter at that time.
     seen: u64,
@@ -25,13 +25,13 @@ pub(crate) struct Version {
 
 impl Version {
     /// Whether no change of the key has been committed since, as of the start of the current job.
-    pub(crate) fn is_current(&self) -> bool {
+    pub fn is_current(&self) -> bool {
         self.counter.load(Relaxed) == self.seen
     }
 }
 
 impl Versions {
-    pub(crate) fn watch(&mut self, key: &Key<'_>) -> Version {
+    pub fn watch(&mut self, key: &Key<'_>) -> Version {
         if self.counters.len() >= self.release_at {
             self.release_unwatched();
         }

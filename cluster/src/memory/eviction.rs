@@ -28,7 +28,6 @@ const UNSENT_BYTES_MAX: usize = 512 << 10;
 
 /// Which keys are deleted when the store is nearly full. The names are those of Redis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Policy {
     #[default]
     NoEviction,
@@ -49,7 +48,7 @@ impl Policy {
         }
     }
 
-    pub(crate) fn is_lru(self) -> bool {
+    pub fn is_lru(self) -> bool {
         matches!(self, Self::AllKeysLru | Self::VolatileLru)
     }
 }

@@ -24,12 +24,11 @@ use bytes::Bytes;
 use tokio::sync::{self as sync, Notify};
 use tokio::time::{Instant, sleep};
 
-#[cfg(feature = "redis")]
-pub(crate) use turns::Turn;
+pub use turns::Turn;
 use turns::Turns;
 
 /// How long a task waits while the queue does not move.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A link or a client that needs this long for its turn is slow, and the next one no longer waits for it.
 pub(crate) const SLOW_TIME: Duration = Duration::from_millis(500);
 /// How often the first task of a queue tries again, and how often the others do.
@@ -46,8 +45,8 @@ fn size_class(bytes: usize) -> usize {
 
 /// The pools of a node.
 #[derive(Debug)]
-pub(crate) struct Pools {
-    pub(crate) clients: Arc<Pool>,
+pub struct Pools {
+    pub clients: Arc<Pool>,
     pub(crate) peers: Arc<Pool>,
     /// The size of the largest stored entry so far, in base64.
     pub(crate) entry_bytes: AtomicUsize,
@@ -65,7 +64,7 @@ impl Default for Pools {
 /// What memory is reserved for. Neither direction can take the other's guaranteed share, so unread replies do not block
 /// writes, and two nodes that send to each other do not deadlock.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Direction {
+pub enum Direction {
     Input,
     Output,
 }
@@ -91,16 +90,16 @@ struct Queue {
     served: AtomicUsize,
 }
 
-/// See the [module](self).
+/// Memory that tasks reserve before they allocate a large buffer.
 #[derive(Default)]
-pub(crate) struct Pool {
+pub struct Pool {
     size: AtomicUsize,
     guaranteed: AtomicUsize,
     /// This and the next two are indexed by [`Direction`].
     used: [AtomicUsize; 2],
     queues: [Queue; 2],
     used_by_class: [[AtomicUsize; SIZE_CLASSES]; 2],
-    pub(crate) turns: Turns,
+    pub turns: Turns,
     /// The free bytes that other work occupies for a short time. Reservations wait for them.
     withheld: AtomicUsize,
     /// The free bytes that caches occupy.
@@ -118,7 +117,7 @@ impl Debug for Pool {
 }
 
 impl Pool {
-    pub(crate) fn new(size: usize) -> Arc<Self> {
+    pub fn new(size: usize) -> Arc<Self> {
         Arc::new(Self { size: size.into(), ..Self::default() })
     }
 
@@ -137,32 +136,32 @@ impl Pool {
         self.withheld.store(bytes, Relaxed);
     }
 
-    pub(crate) fn withheld(&self) -> usize {
+    pub fn withheld(&self) -> usize {
         self.withheld.load(Relaxed)
     }
 
-    pub(crate) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         self.size.load(Relaxed)
     }
 
     /// The maximum that one direction can reserve.
-    pub(crate) fn capacity(&self) -> usize {
+    pub fn capacity(&self) -> usize {
         self.size().saturating_sub(self.guaranteed.load(Relaxed))
     }
 
-    pub(crate) fn used(&self) -> usize {
+    pub fn used(&self) -> usize {
         self.used_for(Direction::Input) + self.used_for(Direction::Output)
     }
 
-    pub(crate) fn used_for(&self, direction: Direction) -> usize {
+    pub fn used_for(&self, direction: Direction) -> usize {
         self.used[direction as usize].load(Relaxed)
     }
 
-    pub(crate) fn free(&self) -> usize {
+    pub fn free(&self) -> usize {
         self.size().saturating_sub(self.used())
     }
 
-    pub(crate) fn free_for(&self, direction: Direction) -> usize {
+    pub fn free_for(&self, direction: Direction) -> usize {
         let in_pool = self.free().saturating_sub(self.withheld());
         let in_direction = self.capacity().saturating_sub(self.used_for(direction));
         in_pool.min(in_direction)
@@ -185,13 +184,13 @@ impl Pool {
     }
 
     /// The bytes that a request of any size may take without [`Reservation::try_set`].
-    pub(crate) fn uncontended(&self, direction: Direction) -> usize {
+    pub fn uncontended(&self, direction: Direction) -> usize {
         let margin = self.used_for(direction).min(self.capacity() / 16);
         self.free_for(direction).saturating_sub(self.claimed(direction).max(margin))
     }
 
     /// Whether connections should stop using memory that only makes them faster.
-    pub(crate) fn is_tight(&self) -> bool {
+    pub fn is_tight(&self) -> bool {
         self.used() + self.claim_of(Direction::Input) + self.claim_of(Direction::Output) > self.capacity() / 2
     }
 
@@ -203,7 +202,7 @@ impl Pool {
 
     /// Whether clients have to return memory. A pool varies a little with the store's garbage, which must not cost a
     /// connection.
-    pub(crate) fn has_excess(&self) -> bool {
+    pub fn has_excess(&self) -> bool {
         self.excess() > self.size() / 16
     }
 
@@ -233,7 +232,7 @@ impl Pool {
 }
 
 /// A part of a pool, which is returned on drop.
-pub(crate) struct Reservation {
+pub struct Reservation {
     pool: Arc<Pool>,
     direction: Direction,
     bytes: usize,
@@ -247,12 +246,12 @@ impl Debug for Reservation {
 }
 
 impl Reservation {
-    pub(crate) fn new(pool: &Arc<Pool>, direction: Direction) -> Self {
+    pub fn new(pool: &Arc<Pool>, direction: Direction) -> Self {
         Self { pool: Arc::clone(pool), direction, bytes: 0, revoke: None }
     }
 
     /// For memory that a client can keep indefinitely. `revoke` is called when data needs the memory.
-    pub(crate) fn revocable(
+    pub fn revocable(
         pool: &Arc<Pool>,
         direction: Direction,
         revoke: impl Fn() -> bool + Send + Sync + 'static,
@@ -260,17 +259,17 @@ impl Reservation {
         Self { pool: Arc::clone(pool), direction, bytes: 0, revoke: Some(Arc::new(revoke)) }
     }
 
-    pub(crate) fn pool(&self) -> &Pool {
+    pub fn pool(&self) -> &Pool {
         &self.pool
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Changes the size even if the pool is exhausted, for memory that is already allocated.
     #[inline]
-    pub(crate) fn set(&mut self, bytes: usize) {
+    pub fn set(&mut self, bytes: usize) {
         if bytes != self.bytes {
             self.change(bytes);
         }
@@ -310,7 +309,7 @@ impl Reservation {
     ///
     /// About half of the pool is kept for the request whose turn it is. Slow requests stop an eighth earlier than the
     /// others, which can thus pass them. Small requests can also use an eighth of what the larger ones leave.
-    pub(crate) fn is_crowded(&self, bytes: usize, since: Instant) -> bool {
+    pub fn is_crowded(&self, bytes: usize, since: Instant) -> bool {
         let capacity = self.pool.capacity();
         let larger = self.others_from(size_class(bytes) + 1);
         let up_to_this_size = self.others_from(0).saturating_sub(larger) + bytes;
@@ -325,7 +324,7 @@ impl Reservation {
 
     /// Changes the size, unless it grows by more than is free, or could starve the first waiting task. That task can
     /// count on the memory of larger reservations, because this same rule keeps them from being replaced.
-    pub(crate) fn try_set(&mut self, bytes: usize) -> bool {
+    pub fn try_set(&mut self, bytes: usize) -> bool {
         // The owner of a reservation may have to grow it before it can return it.
         let claimed = if self.bytes == 0 { self.pool.claimed(self.direction) } else { 0 };
         let larger = self.others_from(size_class(bytes) + 1);
@@ -346,7 +345,7 @@ impl Reservation {
 
     /// Like [`Reservation::try_set`], but waits its turn for a size that the pool can provide. It gives up when the
     /// queue has not moved for `timeout`.
-    pub(crate) async fn wait_for(&mut self, bytes: usize, timeout: Duration) -> bool {
+    pub async fn wait_for(&mut self, bytes: usize, timeout: Duration) -> bool {
         if self.try_set(bytes) {
             return true;
         }
@@ -398,7 +397,7 @@ impl Reservation {
     }
 
     /// Keeps the size of `buffer` reserved until its last clone is dropped.
-    pub(crate) fn attach(mut self, buffer: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+    pub fn attach(mut self, buffer: impl AsRef<[u8]> + Send + 'static) -> Bytes {
         self.set(buffer.as_ref().len());
         guarded(buffer, self)
     }

@@ -148,7 +148,7 @@ impl Quorum {
     }
 
     /// Whether the replica is new, and is missing data that this node has served before.
-    pub(crate) fn is_refetching(&self) -> bool {
+    pub fn is_refetching(&self) -> bool {
         self.lineage.is_incomplete()
     }
 

@@ -70,13 +70,12 @@ struct Usage {
 
 /// The memory for the running command and the indexes of collections together, in bytes.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end has jobs"))]
-pub(crate) struct Workspace {
-    pub(crate) bytes: usize,
+pub struct Workspace {
+    pub bytes: usize,
     /// How much of it may consist of small objects.
-    pub(crate) object_bytes: usize,
+    pub object_bytes: usize,
     /// Whether messages or the disk currently occupy a part of the minimum.
-    pub(crate) is_reduced: bool,
+    pub is_reduced: bool,
 }
 
 /// The limits of one pool, in bytes.

@@ -6,7 +6,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, Kind, Transaction, TypeError};
 
 /// The size limit of the key and of the field or member that an [`Edit`] names.
-pub(crate) const NAME_BYTES_MAX: usize = 16 << 10;
+pub const NAME_BYTES_MAX: usize = 16 << 10;
 
 /// A change within a key. Every edit except `Remove` creates a missing key.
 #[derive(Clone, Debug, PartialEq)]

@@ -46,7 +46,8 @@ const EXPORT_BYTES_MAX: usize = 32 << 10;
 const SWEEP_BATCH_SIZE: usize = 256;
 
 /// Whether a write that adds data may run.
-pub(crate) enum Capacity {
+#[derive(Debug)]
+pub enum Capacity {
     Available,
     Full,
     /// Ask again when this write is committed or rolled back.
@@ -121,7 +122,8 @@ struct Candidate<'a> {
 }
 
 /// See the [module](self).
-pub(crate) struct Evictor {
+#[allow(missing_debug_implementations, reason = "only a job of the Redis front end sees it")]
+pub struct Evictor {
     policy: Policy,
     /// Only the LRU policies have it.
     access_times: Option<Arc<AccessTimes>>,
@@ -183,7 +185,7 @@ impl Evictor {
     /// Evicts keys if a write of about `bytes` bytes needs their space. `uncommitted` is the writer's latest change
     /// that waits for the disk.
     #[inline]
-    pub(crate) fn make_space(
+    pub fn make_space(
         &mut self,
         member: &mut Member<Heap>,
         bytes: usize,
@@ -224,8 +226,7 @@ impl Evictor {
 
     /// The bytes that can be written without [`Evictor::make_space`], as
     /// [`needed_space`](rumormill_core::typed::Transaction::needed_space) counts them.
-    #[cfg(feature = "redis")]
-    pub(crate) fn allowance(&self, member: &Member<Heap>) -> usize {
+    pub fn allowance(&self, member: &Member<Heap>) -> usize {
         const BYTES: usize = 64 << 10;
         // Each entry counts at least 128 bytes, and a byte of a key is charged at most three times.
         let mut size = staged(member, 3 * BYTES);

@@ -61,7 +61,7 @@ impl Held {
 }
 
 /// This node's latest committed change.
-pub(crate) fn own_position(member: &Member<Heap>) -> Position {
+pub fn own_position(member: &Member<Heap>) -> Position {
     Position { epoch: member.own_epoch(), seq: member.replica().own_seq() }
 }
 

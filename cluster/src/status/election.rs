@@ -11,39 +11,37 @@ use super::Status;
 use crate::protocol::ballot::{Ballot, Endpoint, PrimaryMode};
 
 /// A node refuses Redis clients once it has been without a primary for this long. Until then, they wait.
-pub(crate) const VACANCY_TIMEOUT: Duration = Duration::from_secs(5);
+pub const VACANCY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leave waits for its approval. This covers a change of the voters after another node's leave.
 const LEAVE_APPROVAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The member that executes Redis commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end uses the primary"))]
-pub(crate) struct Primary {
-    pub(crate) name: Arc<str>,
+pub struct Primary {
+    pub name: Arc<str>,
     /// The term.
-    pub(crate) since: u64,
-    pub(crate) endpoint: Endpoint,
+    pub since: u64,
+    pub endpoint: Endpoint,
 }
 
 /// What the election task publishes.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end uses the primary"))]
-pub(crate) struct ElectionStatus {
-    pub(crate) ballot: Arc<Ballot>,
+pub struct ElectionStatus {
+    pub ballot: Arc<Ballot>,
     /// The linked member that serves, which may be this node, or else the time since which there is none.
-    pub(crate) primary: Result<Primary, Instant>,
+    pub primary: Result<Primary, Instant>,
     /// The latest primary, even if it is no longer linked.
-    pub(crate) last_primary: Option<Primary>,
+    pub last_primary: Option<Primary>,
     /// While there is no primary: the cause and the remedy, if they are known.
     pub(crate) advice: Option<String>,
     /// While full disks keep the primary from confirming writes: their members and the remedy.
-    pub(crate) full_disks: Option<String>,
+    pub full_disks: Option<String>,
     /// Why the node must not be ready as a voter.
     pub(crate) impediment: Option<&'static str>,
     /// While this node is the primary: becomes true when it must stop executing.
-    pub(crate) term_ended: Option<watch::Receiver<bool>>,
+    pub term_ended: Option<watch::Receiver<bool>>,
     /// The node is about to stop. It hands over even without a successor, and accepts no more clients.
-    pub(crate) is_resigning: bool,
+    pub is_resigning: bool,
 }
 
 impl Default for ElectionStatus {
@@ -84,20 +82,20 @@ impl ElectionStatus {
 
 /// What the election shares with other tasks, apart from its status.
 #[derive(Debug, Default)]
-pub(crate) struct PrimaryRole {
+pub struct PrimaryRole {
     pub(crate) mode: PrimaryMode,
     /// The time of the core's clock, in microseconds, until which a primary may execute. The election task keeps
     /// extending it, so that a process that was suspended does not execute before it has checked its followers.
-    pub(crate) lease_us: AtomicU64,
+    pub lease_us: AtomicU64,
     /// Each forwarded connection holds a receiver, so that shutdown can wait for its last replies.
-    pub(crate) forwarded: watch::Sender<()>,
+    pub forwarded: watch::Sender<()>,
     /// Each request to leave holds a receiver, to which the election task sends its verdicts. `None` starts a new check.
     pub(crate) leave: watch::Sender<Option<Result<(), String>>>,
 }
 
 impl PrimaryRole {
     /// Whether this node's Redis clients are served by the primary.
-    pub(crate) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         self.mode != PrimaryMode::Off
     }
 }

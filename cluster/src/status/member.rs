@@ -148,7 +148,7 @@ impl Serialize for Member {
 
 impl Status {
     /// All members, sorted by name. After this node has stopped, none of them is reachable.
-    pub(crate) fn members(&self) -> Vec<Member> {
+    pub fn members(&self) -> Vec<Member> {
         let replica = self.replica().clone();
         let peers = Arc::clone(&self.peers().peers);
         let is_running = !self.has_stopped();

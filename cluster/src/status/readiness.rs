@@ -128,8 +128,7 @@ impl Status {
     }
 
     /// Why the other members no longer send their writes to this node.
-    #[cfg(feature = "redis")]
-    pub(crate) fn exclusion(&self) -> Option<NotReady> {
+    pub fn exclusion(&self) -> Option<NotReady> {
         if self.peers().is_replaced { Some(NotReady::Replaced) } else { self.departure() }
     }
 

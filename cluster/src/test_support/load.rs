@@ -13,25 +13,26 @@ use crate::handle::Handle;
 use crate::keyspace::Stored;
 use crate::replica::Op;
 
-pub(crate) const SECOND: Duration = Duration::from_secs(1);
+pub const SECOND: Duration = Duration::from_secs(1);
 /// The overloading writer makes one write of this size per millisecond.
-pub(crate) const VALUE_BYTES: usize = 500;
+pub const VALUE_BYTES: usize = 500;
 
 /// A cluster with a latency of 1 ms, whose seed is `n2`.
-pub(crate) struct Site {
-    pub(crate) cluster: Cluster,
+#[derive(Debug)]
+pub struct Site {
+    pub cluster: Cluster,
     clock: Clock,
     strategy: Strategy,
 }
 
 impl Site {
-    pub(crate) fn new(strategy: Strategy) -> Self {
+    pub fn new(strategy: Strategy) -> Self {
         let cluster = Cluster::default();
         cluster.network.set_latency(Duration::from_millis(1));
         Self { cluster, clock: Clock::simulated(in_seconds(0)), strategy }
     }
 
-    pub(crate) fn start_with(&self, name: &str, keys: usize, change: impl FnOnce(&mut Config)) -> Node {
+    pub fn start_with(&self, name: &str, keys: usize, change: impl FnOnce(&mut Config)) -> Node {
         self.cluster.start_with(name, &["n2"], |config| {
             let strategy = self.strategy;
             let incarnation = self.clock.wall_us();
@@ -45,7 +46,7 @@ impl Site {
     }
 
     /// Starts members with these capacities for keys. The second one is the seed.
-    pub(crate) async fn form<const N: usize>(&self, keys: [usize; N]) -> [Node; N] {
+    pub async fn form<const N: usize>(&self, keys: [usize; N]) -> [Node; N] {
         let nodes: [Node; N] = std::array::from_fn(|at| self.start_with(&format!("n{}", at + 1), keys[at], |_| {}));
         sleep(10 * SECOND).await;
         assert!(nodes.iter().all(is_ready));
@@ -53,12 +54,12 @@ impl Site {
     }
 }
 
-pub(crate) fn is_ready(node: &Node) -> bool {
+pub fn is_ready(node: &Node) -> bool {
     node.handle.status().readiness().is_ok()
 }
 
 /// Offers one write per millisecond for a second, each after the previous one. Returns how many were made.
-pub(crate) async fn write_for_a_second(node: &Node, next_key: &mut usize) -> usize {
+pub async fn write_for_a_second(node: &Node, next_key: &mut usize) -> usize {
     let end = Instant::now() + SECOND;
     let first = *next_key;
     while Instant::now() < end {
@@ -73,7 +74,7 @@ pub(crate) async fn write_for_a_second(node: &Node, next_key: &mut usize) -> usi
 
 /// Starts a cluster in which `n2` has hundreds of writes waiting because of the slow member `n3`. Returns the
 /// handle of `n2`, and a value that keeps the cluster running.
-pub(crate) async fn throttled() -> (Handle, impl Sized) {
+pub async fn throttled() -> (Handle, impl Sized) {
     let site = Site::new(Strategy::Relay);
     let nodes = site.form([30_000; 3]).await;
     site.cluster.network.set_bandwidth(key("n3"), 200 * VALUE_BYTES as u64);

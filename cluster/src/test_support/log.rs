@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tracing::Dispatch;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 struct Buffer(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Buffer {
@@ -20,7 +20,8 @@ impl Write for Buffer {
 }
 
 /// Captures until it is dropped, and prints the log of a failed test.
-pub(crate) struct Log {
+#[derive(Debug)]
+pub struct Log {
     buffer: Buffer,
     _guard: DefaultGuard,
     /// With a single subscriber, `tracing` lets another test's thread disable a call site for all threads.
@@ -36,7 +37,7 @@ impl Drop for Log {
 }
 
 impl Log {
-    pub(crate) fn capture() -> Self {
+    pub fn capture() -> Self {
         let buffer = Buffer::default();
         let writer = buffer.clone();
         let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
@@ -44,7 +45,7 @@ impl Log {
         Self { buffer, _guard: guard, _second: Dispatch::new(NoSubscriber::new()) }
     }
 
-    pub(crate) fn count(&self, text: &str) -> usize {
+    pub fn count(&self, text: &str) -> usize {
         String::from_utf8_lossy(&self.buffer.0.lock().unwrap()).matches(text).count()
     }
 }

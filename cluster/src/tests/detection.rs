@@ -235,7 +235,6 @@ async fn a_shutdown_is_noticed_by_a_node_that_missed_the_last_packet() {
     assert!(took <= DETECTION, "{took:?}");
 }
 
-#[cfg(feature = "redis")]
 impl Fleet {
     /// The primary, if all nodes that `counts` selects reach the same one.
     fn primary(&self, counts: impl Fn(u16) -> bool) -> Option<u16> {
@@ -261,14 +260,12 @@ impl Fleet {
 }
 
 /// In a small cluster all links are watched. The margin is one tick, because the nodes' phases differ.
-#[cfg(feature = "redis")]
 async fn assert_fails_over_like_a_small_cluster(size: u16, followers: u16) {
     let small = Fleet::failover(9, followers.min(3)).await;
     let large = Fleet::failover(size, followers).await;
     assert!(large <= small + SECOND / 4 && large <= DETECTION, "{large:?} against {small:?}");
 }
 
-#[cfg(feature = "redis")]
 #[tokio::test(start_paused = true)]
 #[ignore = "slow; the gate runs it"]
 async fn a_failover_is_as_fast_as_in_a_small_cluster() {
@@ -288,6 +285,5 @@ async fn a_large_cluster_idles_cheaply_and_notices_failures() {
     fleet.assert_notices_crash(&[12]).await;
     fleet.assert_notices_partition(|from, to| (from <= size / 2) != (to <= size / 2)).await;
     drop(fleet);
-    #[cfg(feature = "redis")]
     assert_fails_over_like_a_small_cluster(size, size / 3).await;
 }

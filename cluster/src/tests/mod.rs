@@ -6,28 +6,14 @@ mod capacity;
 mod compatibility;
 mod detection;
 mod discovery;
-#[cfg(feature = "redis")]
 mod election;
 mod empty;
-#[cfg(feature = "redis")]
-mod failover;
 mod joining;
 mod large_entries;
-#[cfg(feature = "redis")]
-mod late_commands;
-#[cfg(feature = "redis")]
-mod leaving;
 mod load;
 mod lossy;
-#[cfg(feature = "redis")]
 mod messages;
-#[cfg(feature = "redis-scripts")]
-mod redis;
-#[cfg(feature = "redis")]
-mod slow_links;
 mod suspend;
-#[cfg(feature = "redis")]
-mod world;
 mod wrong_clock;
 
 use std::time::Duration;

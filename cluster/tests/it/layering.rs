@@ -75,13 +75,6 @@ fn files_of_a_module_have_no_import_cycles() {
 }
 
 #[test]
-fn the_redis_front_end_does_not_use_the_http_api() {
-    for (path, code) in sources().iter().filter(|(path, _)| top_module(path) == "redis") {
-        assert!(!imports(code, "crate::").contains("http"), "{}", path.display());
-    }
-}
-
-#[test]
 fn only_the_keyspace_decodes_reserved_keys_and_ttl_prefixes() {
     for (path, code) in sources().iter().filter(|(path, _)| top_module(path) != "keyspace") {
         assert!(!code.contains("ReservedKey") && !code.contains("Expiring"), "{}", path.display());

@@ -9,11 +9,11 @@ use tokio::time::{Instant, sleep};
 use super::{RETRY_INTERVAL, SLOW_TIME};
 
 /// A turn ends when it is dropped.
-pub(crate) type Turn = Arc<Instant>;
+pub type Turn = Arc<Instant>;
 
 /// See the [module](self).
-#[derive(Default)]
-pub(crate) struct Turns {
+#[derive(Debug, Default)]
+pub struct Turns {
     /// The starts of the turns, oldest first. The first waiting task has the lock.
     running: AssertUnwindSafe<Mutex<Vec<Weak<Instant>>>>,
 }
@@ -21,7 +21,7 @@ pub(crate) struct Turns {
 impl Turns {
     /// Waits until the earlier turns have ended, or the latest one is slow. Each further one must be four times as
     /// slow, so few overlap even if they slow each other down.
-    pub(crate) async fn wait(&self) -> Turn {
+    pub async fn wait(&self) -> Turn {
         let mut running = self.running.lock().await;
         loop {
             running.retain(|turn| turn.strong_count() > 0);
@@ -35,7 +35,7 @@ impl Turns {
         }
     }
 
-    pub(crate) fn is_awaited(&self) -> bool {
+    pub fn is_awaited(&self) -> bool {
         self.running.try_lock().is_err()
     }
 }

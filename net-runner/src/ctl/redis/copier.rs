@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
-use rumormill_cluster::runner::redis::{DATABASES, NAME_BYTES_MAX};
+use rumormill_redis::{DATABASES, NAME_BYTES_MAX};
 use tokio::sync::mpsc;
 
 use super::connection::{Connection, Refusal, Reply, integer};

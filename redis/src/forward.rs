@@ -1,0 +1,327 @@
+//! Primary mode: takes each client to the member that executes commands.
+//!
+//! The entry node ends TLS, opens a stream to the primary, and then copies bytes without parsing them. A stream starts
+//! with the entry node's tokens (a count, then the hash and role of each), and the primary's [`Verdict`]. A client gets
+//! the lower of the roles that the two nodes give its token.
+
+use std::io;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use rumormill_cluster::front_end::access::{TOKEN_RECORD_BYTES, Tokens};
+use rumormill_cluster::front_end::{Count, ElectionStatus, STALLED_STREAMS_MAX, Stream, VACANCY_TIMEOUT};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::batch::READ_AHEAD_BYTES;
+use super::budget::CONNECTION_BYTES;
+use super::clients::Addresses;
+use super::connection::{self, CLIENT_TIMEOUT, Forwarded, LINGER_TIMEOUT, STALL_TIME};
+use super::context::Shared;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// A client that has closed after this wait has given up. Before it, the client may merely have ended its input.
+const ABANDON_TIME: Duration = Duration::from_millis(100);
+/// A task lets the others run after it has copied this much.
+const YIELD_AFTER_BYTES: usize = 64 << 10;
+
+pub(super) const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
+const NO_PRIMARY: &str = "-LOADING this node cannot reach a primary; retry, or connect to another node\r\n";
+const NO_TOKENS: &str = "-ERR this node requires a password, but the primary has no --tokens-file\r\n";
+
+/// The byte with which the primary answers a new stream.
+struct Verdict;
+
+impl Verdict {
+    const ACCEPTED: u8 = 0;
+    const NOT_PRIMARY: u8 = 1;
+    const TOO_MANY_CLIENTS: u8 = 2;
+    const NO_TOKENS: u8 = 3;
+}
+
+/// Where a client's commands run.
+enum Route {
+    /// On this node, until the receiver becomes true.
+    Here(watch::Receiver<bool>),
+    /// At the end of a stream whose header had these tokens.
+    Forwarded(Stream, Option<Tokens>),
+    Refused(&'static str),
+    Stopping,
+}
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(super) struct Router {
+    pub(super) shared: Arc<Shared>,
+    /// One per client of this node, and per client that is forwarded to it.
+    pub(super) permits: Arc<Semaphore>,
+    /// One per forwarded client whose stream this node has stopped reading. Further ones are disconnected.
+    stall_permits: Semaphore,
+    /// The latest header. Streams with the same tokens share it.
+    entry_tokens: Mutex<Option<Arc<Tokens>>>,
+}
+
+impl Router {
+    pub(super) fn new(shared: Shared) -> Arc<Self> {
+        Arc::new(Self {
+            permits: Arc::new(Semaphore::new(shared.connections_max)),
+            shared: Arc::new(shared),
+            stall_permits: Semaphore::new(STALLED_STREAMS_MAX),
+            entry_tokens: Mutex::default(),
+        })
+    }
+
+    fn election(&self) -> ElectionStatus {
+        self.shared.handle.status().process().election.clone()
+    }
+
+    /// Serves a client of this node. In primary mode, the connection ends when the primary changes.
+    pub(super) async fn serve(
+        &self,
+        mut client: Stream,
+        addresses: Option<Addresses>,
+        stops: watch::Receiver<bool>,
+    ) -> io::Result<()> {
+        let status = self.shared.handle.status();
+        let started = Instant::now();
+        let route = if status.role.is_on() { Box::pin(self.route()).await } else { Route::Here(stops) };
+        if matches!(route, Route::Here(_) | Route::Forwarded(..)) && started.elapsed() >= ABANDON_TIME {
+            // Its commands would otherwise run after those that it has sent elsewhere since.
+            let Some(open) = unless_closed(client) else { return Ok(()) };
+            client = open;
+        }
+        match route {
+            Route::Here(stops) => return connection::serve(client, addresses, &self.shared, stops, None).await,
+            Route::Forwarded(stream, tokens) => Box::pin(self.relay(&mut client, stream, tokens)).await?,
+            Route::Refused(error) => timeout(CLIENT_TIMEOUT, client.write_all(error.as_bytes())).await??,
+            Route::Stopping => {}
+        }
+
+        let linger = async {
+            client.shutdown().await?;
+            tokio::io::copy(&mut client, &mut tokio::io::sink()).await
+        };
+        // All replies have been written, so a failure changes nothing.
+        let _ = timeout(LINGER_TIMEOUT, linger).await;
+        Ok(())
+    }
+
+    /// Waits until a primary accepts the client. Nothing is read from the client meanwhile.
+    async fn route(&self) -> Route {
+        let handle = &self.shared.handle;
+        let started = Instant::now();
+        let mut process = handle.status().watch_process();
+        loop {
+            let ElectionStatus { primary, term_ended, is_resigning, .. } = self.election();
+            if is_resigning || handle.status().has_stopped() {
+                return Route::Stopping;
+            }
+            if let Some(term_ended) = term_ended {
+                return Route::Here(term_ended);
+            }
+
+            let deadline = match &primary {
+                // A client that has waited through an election gives the winner time to answer.
+                Ok(_) => (started + VACANCY_TIMEOUT).max(Instant::now() + STALL_TIME),
+                Err(vacant_since) => *vacant_since + VACANCY_TIMEOUT,
+            };
+            let attempts = async {
+                let Ok(primary) = &primary else { return std::future::pending().await };
+                loop {
+                    match self.offer(&primary.name).await {
+                        Some(route) => return route,
+                        None => sleep(RETRY_INTERVAL).await,
+                    }
+                }
+            };
+            let changed = process.wait_for(|now| now.election.primary != primary || now.election.is_resigning);
+            tokio::select! {
+                route = attempts => return route,
+                is_running = async { changed.await.is_ok() } => if !is_running { return Route::Stopping },
+                () = sleep_until(deadline) => {
+                    handle.counts().one(Count::RedisNoPrimary);
+                    return Route::Refused(NO_PRIMARY);
+                }
+            }
+        }
+    }
+
+    /// Offers a client to the primary. Returns `None` if that member is unreachable or no longer the primary.
+    async fn offer(&self, primary: &Arc<str>) -> Option<Route> {
+        let mut stream = self.shared.handle.open_stream(Arc::clone(primary)).await?;
+
+        let tokens = self.shared.config.tokens.as_ref().map(|tokens| tokens.borrow().clone());
+        let records: Vec<_> = tokens.iter().flat_map(Tokens::records).take(u16::MAX.into()).collect();
+        let count = (records.len() as u16).to_be_bytes();
+        stream.write_all(&[&count[..], records.as_flattened()].concat()).await.ok()?;
+
+        match stream.read_u8().await.ok()? {
+            Verdict::ACCEPTED => Some(Route::Forwarded(stream, tokens)),
+            Verdict::TOO_MANY_CLIENTS => Some(Route::Refused(TOO_MANY_CLIENTS)),
+            Verdict::NO_TOKENS => Some(Route::Refused(NO_TOKENS)),
+            _ => None,
+        }
+    }
+
+    /// Copies bytes until the primary closes the stream. When this node stops, or lowers a role that the primary knows,
+    /// it closes only its sending side, so every command that runs is answered.
+    async fn relay(&self, client: &mut Stream, stream: Stream, announced: Option<Tokens>) -> io::Result<()> {
+        let status = self.shared.handle.status();
+        self.shared.handle.counts().one(Count::RedisForwarded);
+        let _drain = status.role.forwarded.subscribe();
+        let mut process = status.watch_process();
+        let (mut requests, mut to_client) = tokio::io::split(client);
+        let (mut replies, mut to_primary) = tokio::io::split(stream);
+
+        let revoked = async {
+            let mut tokens = self.shared.config.tokens.clone()?;
+            let announced = announced?;
+            tokens.wait_for(|tokens| !tokens.includes(&announced)).await.ok()?;
+            Some(())
+        };
+        let upstream = async {
+            tokio::select! {
+                biased;
+                _ = async { process.wait_for(|process| process.election.is_resigning).await.is_ok() } => {}
+                Some(()) = revoked => {}
+                _ = copy(&mut requests, &mut to_primary, None) => {}
+            }
+            let _ = to_primary.shutdown().await;
+            // Many clients read nothing until they have sent their whole pipeline.
+            let _ = tokio::io::copy(&mut requests, &mut tokio::io::sink()).await;
+            std::future::pending::<()>().await;
+        };
+
+        tokio::select! {
+            biased;
+            result = copy(&mut replies, &mut to_client, Some(&self.stall_permits)) => result,
+            () = upstream => Ok(()),
+        }
+    }
+
+    /// Serves the clients that other members forward. Never returns.
+    pub(super) async fn serve_forwarded(self: &Arc<Self>) {
+        let handle = &self.shared.handle;
+        let mut streams = handle.accept_streams().await;
+        let mut process = handle.status().watch_process();
+        if !handle.status().role.is_on() && process.wait_for(|now| now.election.primary.is_ok()).await.is_ok() {
+            tracing::warn!(
+                "the cluster has a Redis primary, but this node executes its clients' commands itself; use the same \
+                 --redis-primary on all nodes that serve Redis"
+            );
+        }
+
+        while let Some(stream) = streams.recv().await {
+            let router = Arc::clone(self);
+            tokio::spawn(async move { router.serve_stream(stream).await });
+        }
+        std::future::pending::<()>().await;
+    }
+
+    async fn serve_stream(&self, mut stream: Stream) -> io::Result<()> {
+        let status = self.shared.handle.status();
+        let counts = self.shared.handle.counts();
+        let entry_tokens = timeout(CLIENT_TIMEOUT, self.read_header(&mut stream)).await??;
+        let _drain = status.role.forwarded.subscribe();
+
+        let Some(term_ended) = self.election().term_ended else { return stream.write_u8(Verdict::NOT_PRIMARY).await };
+        if entry_tokens.is_some() && self.shared.config.tokens.is_none() {
+            return stream.write_u8(Verdict::NO_TOKENS).await;
+        }
+        let Ok(_permit) = self.permits.try_acquire() else {
+            counts.one(Count::RedisRefused);
+            return stream.write_u8(Verdict::TOO_MANY_CLIENTS).await;
+        };
+
+        timeout(CLIENT_TIMEOUT, stream.write_u8(Verdict::ACCEPTED)).await??;
+        counts.one(Count::RedisAccepted);
+        let forwarded = Forwarded { entry_tokens, stall_permits: &self.stall_permits };
+        let result = connection::serve(stream, None, &self.shared, term_ended, Some(forwarded)).await;
+        counts.one(if result.is_ok() { Count::RedisClosed } else { Count::RedisBroken });
+        result
+    }
+
+    async fn read_header(&self, stream: &mut Stream) -> io::Result<Option<Arc<Tokens>>> {
+        let count = stream.read_u16().await?;
+        if count == 0 {
+            return Ok(None);
+        }
+        let mut records = vec![[0; TOKEN_RECORD_BYTES]; count.into()];
+        stream.read_exact(records.as_flattened_mut()).await?;
+        let tokens = Tokens::from_records(&records);
+
+        let mut latest = self.entry_tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        if latest.as_deref() != Some(&tokens) {
+            *latest = Some(Arc::new(tokens));
+        }
+        Ok(latest.clone())
+    }
+}
+
+/// Returns the client with its input intact, unless that input has ended within [`READ_AHEAD_BYTES`]. Never waits.
+fn unless_closed(mut client: Stream) -> Option<Stream> {
+    let mut input = Vec::new();
+    while input.len() < READ_AHEAD_BYTES {
+        match tokio::task::unconstrained(client.read_buf(&mut input)).now_or_never() {
+            Some(Ok(0) | Err(_)) => return None,
+            Some(Ok(_)) => {}
+            None => break,
+        }
+    }
+
+    let (requests, replies) = tokio::io::split(client);
+    Some(Box::new(tokio::io::join(io::Cursor::new(input).chain(requests), replies)))
+}
+
+/// Copies until `from` ends.
+async fn copy(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+    stall_permits: Option<&Semaphore>,
+) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(CONNECTION_BYTES / 2);
+    let mut copied = 0;
+    while from.read_buf(&mut buffer).await? > 0 {
+        write_and_flush(to, &buffer, stall_permits).await?;
+        copied += buffer.len();
+        buffer.clear();
+
+        if copied >= YIELD_AFTER_BYTES {
+            copied = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(())
+}
+
+/// With `stall_permits`, a write that blocks needs one of them, and times out if they run out.
+async fn write_and_flush(
+    to: &mut (impl AsyncWrite + Unpin),
+    bytes: &[u8],
+    stall_permits: Option<&Semaphore>,
+) -> io::Result<()> {
+    let mut write = pin!(async {
+        to.write_all(bytes).await?;
+        to.flush().await
+    });
+    let Some(stall_permits) = stall_permits else { return write.await };
+    if let Ok(result) = timeout(STALL_TIME, write.as_mut()).await {
+        return result;
+    }
+
+    let _permit = stall_permits.try_acquire().map_err(|_| io::Error::other("too many stalled clients"))?;
+    let deadline = Instant::now() + CLIENT_TIMEOUT - STALL_TIME;
+    let permit_needed = async {
+        while stall_permits.available_permits() > 0 {
+            sleep(STALL_TIME).await;
+        }
+        sleep_until(deadline).await;
+    };
+    tokio::select! {
+        result = write => result,
+        () = permit_needed => Err(io::ErrorKind::TimedOut.into()),
+    }
+}
