@@ -1,7 +1,7 @@
 //! Checks the string patterns of Lua scripts.
 
 // Included by path, because the cluster crate would bring tokio, quinn and Lua into this build.
-#[path = "../../cluster/src/redis/scripts/pattern.rs"]
+#[path = "../../redis/src/scripts/pattern.rs"]
 mod pattern;
 
 use pattern::{Capture, Matcher, PatternError};

@@ -1,7 +1,7 @@
 //! Checks the formats of the Lua library `struct`.
 
 // Included by path, because the cluster crate would bring tokio, quinn and Lua into this build.
-#[path = "../../cluster/src/redis/scripts/packing.rs"]
+#[path = "../../redis/src/scripts/packing.rs"]
 mod packing;
 
 use packing::Item;

@@ -3,7 +3,7 @@
 
 // Included by path, because the cluster crate would bring tokio and quinn into this build.
 #[allow(dead_code, reason = "the connection uses more of the parser")]
-#[path = "../../cluster/src/redis/parser.rs"]
+#[path = "../../redis/src/parser.rs"]
 mod parser;
 
 use parser::{ProtocolError, Requests};
