@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rumormill_cluster::front_end::Policy;
 use rumormill_cluster::test_support::{Config, Network, PrimaryMode};
+use rumormill_core::typed::Key;
 use tokio::time::sleep;
 
 use self::scene::{Board, CASES, LARGE_BUDGET_MIB, MEMBERS, SMALL_BUDGET_MIB, Scene, Uses, ask_count, request};
@@ -475,19 +476,34 @@ async fn a_primary_confirms_other_writes_during_a_removal_and_its_successor_fini
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn a_primary_with_followers_runs_a_transaction_that_removes_several_times_the_limit() {
+    const REMOVALS: usize = 4;
+    /// On its own, each removal would run in steps.
+    const EACH: usize = ATOMIC_REMOVALS_MAX + 1;
+    const KEPT: usize = 1_000;
+
     for uses in CASES {
         let servers = start_cluster(&Network::default(), PrimaryMode::Majority).await;
         let mut scene = Scene::on(&servers[0], uses).await;
-        scene.count = "SCARD s".into();
-        scene.job.expect("SADD s 000000 => :1\nMULTI => +OK").await;
-
-        for _ in 0..2 {
-            scene.job.send(listing(&["SREM", "s"], 2 * ATOMIC_REMOVALS_MAX)).await;
-            assert_eq!(scene.job.reply().await, "+QUEUED");
+        Board::SHORT_NAMES.add(&mut scene.job, 0..REMOVALS * EACH + KEPT).await;
+        scene.job.expect("MULTI => +OK").await;
+        for removal in 1..=REMOVALS {
+            scene.job.expect(&format!("ZREMRANGEBYSCORE z -inf ({} => +QUEUED", removal * EACH)).await;
         }
 
-        assert_eq!(scene.run("EXEC").await.reply, "*2 :1 :0");
-        scene.job.expect("SCARD s => :0").await;
+        let outcome = scene.run("EXEC").await;
+
+        assert_eq!(outcome.reply, format!("*{REMOVALS}{}", format!(" :{EACH}").repeat(REMOVALS)));
+        assert!(outcome.was_atomic(), "{outcome:?}");
+
+        sleep(Duration::from_secs(5)).await;
+        assert!(servers[0].node.handle().counts().is_primary(), "the removal should not end the term");
+        for server in &servers {
+            // A follower executes no commands, so this reads its replica.
+            let stored =
+                server.node.handle().read(|member, now| member.keys(now).get(&Key::new(0, b"z")).map(|set| set.len()));
+            assert_eq!(stored.await, Ok(Some(KEPT)));
+        }
     }
 }
