@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rumormill_cluster::front_end::{JobContext, Policy, Pool};
 
-use super::error::{Cause, Error, Rerun, Result};
+use super::error::{Cause, Error, Result};
 use super::limits::ATOMIC_REMOVALS_MAX;
 
 /// The buffer memory that a connection may use without the pool.
@@ -55,11 +55,22 @@ pub(super) enum Mode {
 }
 
 impl Mode {
-    /// Fails if a removal of this many members or keys has to run in steps. The time limit of a transaction cannot
+    /// Whether a removal of this many members or keys has to run in steps. The time limit of a transaction cannot
     /// decide that, because it misses the commit.
-    pub(super) fn allow_removal(self, count: usize) -> Result {
-        if self == Self::AtomicIfSmall && count > ATOMIC_REMOVALS_MAX { Err(Rerun::InSteps.into()) } else { Ok(()) }
+    pub(super) fn needs_steps(self, count: usize) -> bool {
+        self == Self::AtomicIfSmall && count > ATOMIC_REMOVALS_MAX
     }
+}
+
+/// How a command asks to run again, after its transaction has been discarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rerun {
+    /// By scanning a collection, whose index does not fit.
+    WithoutIndex,
+    /// Once the index of `SCAN` is current.
+    WithScanIndex,
+    /// In steps, because it removes too much for one transaction.
+    InSteps,
 }
 
 /// The earlier attempts and steps of the current command.
@@ -118,6 +129,20 @@ impl Attempts {
         Some(self.awaited_bytes)
     }
 
+    /// Makes the next attempt run in the way that the command has asked for.
+    ///
+    /// Each way is tried once. A command that may scan, or that runs in steps, does not ask for that again.
+    pub(super) fn grant(&mut self, rerun: Rerun) -> Result {
+        self.count += 1;
+        match rerun {
+            Rerun::WithoutIndex => self.may_scan = true,
+            Rerun::WithScanIndex if self.needs_scan_index => return Err(Error::NO_SCAN_INDEX),
+            Rerun::WithScanIndex => self.needs_scan_index = true,
+            Rerun::InSteps => self.mode = Mode::InSteps,
+        }
+        Ok(())
+    }
+
     /// Makes memory for a command that was rolled back with `error`. If its commit has failed, the writes need
     /// `needed_space` in the store.
     /// Returns the delay before the next attempt, or `None` if the error is final.
@@ -131,16 +156,8 @@ impl Attempts {
         node: &mut JobContext<'_>,
     ) -> Option<Duration> {
         self.count += 1;
-        match error.rerun {
-            Some(Rerun::WithoutIndex) if !self.may_scan => self.may_scan = true,
-            Some(Rerun::WithScanIndex) if !self.needs_scan_index => self.needs_scan_index = true,
-            Some(Rerun::InSteps) => self.mode = Mode::InSteps,
-            _ => {
-                let delay = self.free_memory(error, policy, needed_space, pool, node);
-                return delay.or_else(|| self.resort_to_steps(error));
-            }
-        }
-        Some(Duration::ZERO)
+        let delay = self.free_memory(error, policy, needed_space, pool, node);
+        delay.or_else(|| self.resort_to_steps(error))
     }
 
     /// Starts the next remedy for a lack of memory. Returns how long it takes, or `None` if none is left.

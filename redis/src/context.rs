@@ -11,7 +11,7 @@ use rumormill_core::Receipt;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 
-use super::budget::Mode;
+use super::budget::{Mode, Rerun};
 use super::clients::{Activity, Clients, Profile};
 use super::error::{Cause, Error, Result, quoted};
 use super::glob;
@@ -243,6 +243,8 @@ pub(super) struct Context<'c, 't> {
     pub(super) scratch_bytes: usize,
     /// An earlier attempt had no memory for the index of a collection.
     pub(super) may_scan: bool,
+    /// See [`Context::run_again`].
+    pub(super) rerun: Option<Rerun>,
     /// Microseconds since 1970.
     pub(super) wall_us: u64,
     /// `None` if the index is missing earlier writes of this batch.
@@ -262,6 +264,13 @@ impl Context<'_, '_> {
     #[inline]
     pub(super) fn key<'k>(&self, name: &'k [u8]) -> Key<'k> {
         Key::new(self.client.database, name)
+    }
+
+    /// Ends a handler that has to run again in another way. No further command of its transaction or script runs, and
+    /// the session discards their writes and replies.
+    pub(super) fn run_again(&mut self, rerun: Rerun) -> Result {
+        self.rerun = Some(rerun);
+        Ok(())
     }
 
     /// Checks that the node may store a value of this size.

@@ -14,19 +14,6 @@ const QUOTED_BYTES_MAX: usize = 128;
 pub(super) struct Error {
     pub(super) text: Cow<'static, str>,
     pub(super) cause: Cause,
-    /// If the session can run the command again in this way, the client does not get the error.
-    pub(super) rerun: Option<Rerun>,
-}
-
-/// How a command asks to run again, after its transaction has been discarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rerun {
-    /// By scanning a collection, whose index does not fit.
-    WithoutIndex,
-    /// Once the index of `SCAN` is current.
-    WithScanIndex,
-    /// In steps, because it removes too much for one transaction.
-    InSteps,
 }
 
 /// Why a command failed. It determines [`Error::is_fatal`] and the metrics.
@@ -64,16 +51,18 @@ impl Error {
     pub(super) const NO_MAJORITY: Self =
         Self::fixed("NOREPLICAS this node reaches no Redis primary, so no majority of the voters can store the write")
             .caused_by(Cause::Unavailable);
+    pub(super) const NO_SCAN_INDEX: Self =
+        Self::fixed("TRYAGAIN the keys are being indexed").caused_by(Cause::Unavailable);
     pub(super) const NOT_AN_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
     pub(super) const WRONG_TYPE: Self =
         Self::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
 
     pub(super) const fn fixed(text: &'static str) -> Self {
-        Self { text: Cow::Borrowed(text), cause: Cause::Command, rerun: None }
+        Self { text: Cow::Borrowed(text), cause: Cause::Command }
     }
 
     pub(super) fn new(text: String) -> Self {
-        Self { text: text.into(), cause: Cause::Command, rerun: None }
+        Self { text: text.into(), cause: Cause::Command }
     }
 
     pub(super) const fn caused_by(mut self, cause: Cause) -> Self {
@@ -159,26 +148,13 @@ impl Error {
     }
 }
 
-/// The request travels as a fatal error, so that it ends a transaction or script. The text is the reply if the command
-/// has already run in that way.
-impl From<Rerun> for Error {
-    fn from(rerun: Rerun) -> Self {
-        let (text, cause) = match rerun {
-            Rerun::WithoutIndex => ("OOM the index does not fit", Cause::WorkspaceFull),
-            Rerun::WithScanIndex => ("TRYAGAIN the keys are being indexed", Cause::Unavailable),
-            Rerun::InSteps => ("ERR the removal is too large for one step", Cause::TransactionTooLarge),
-        };
-        Self { text: text.into(), cause, rerun: Some(rerun) }
-    }
-}
-
 impl From<TypeError> for Error {
     fn from(error: TypeError) -> Self {
         match error {
             TypeError::WrongType => Self::WRONG_TYPE,
             TypeError::NotAnInteger => Self::NOT_AN_INTEGER,
             TypeError::Overflow => Self::fixed("ERR increment or decrement would overflow"),
-            TypeError::OutOfMemory => Rerun::WithoutIndex.into(),
+            TypeError::OutOfMemory => Self::fixed("OOM the index does not fit").caused_by(Cause::WorkspaceFull),
             TypeError::NotANumber => Self::new(format!("ERR {error}")),
             other => Self::new(format!("ERR {other}")).caused_by(Cause::Limit),
         }

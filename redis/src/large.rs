@@ -3,6 +3,7 @@
 use rumormill_cluster::front_end::name_bytes_max;
 use rumormill_core::typed::{Key, Kind};
 
+use super::budget::Rerun;
 use super::context::{Context, DATABASES};
 use super::error::{Error, Result};
 use super::limits::COLLECTION_KEY_BYTES_MAX;
@@ -32,11 +33,14 @@ pub(super) fn run_large(cx: &mut Context<'_, '_>, command: &Command, handler: Ha
         }
     }
 
-    // These two can make a removal run in steps, which rely on the names having been checked.
-    match command.action {
-        Action::Remove(Removal::Keys, _) => cx.mode.allow_removal(args.skip(1).len())?,
-        Action::Remove(Removal::Members(_), _) => cx.mode.allow_removal(args.skip(2).len())?,
-        _ => {}
+    // These two checks can make a removal run in steps, which rely on the names having been checked.
+    let removals = match command.action {
+        Action::Remove(Removal::Keys, _) => args.skip(1).len(),
+        Action::Remove(Removal::Members(_), _) => args.skip(2).len(),
+        _ => 0,
+    };
+    if cx.mode.needs_steps(removals) {
+        return cx.run_again(Rerun::InSteps);
     }
     cx.allow_scratch(args.len() * ARGUMENT_BYTES)?;
 

@@ -23,7 +23,8 @@ pub(super) fn run_handler(cx: &mut Context<'_, '_>, command: &Command, handler: 
         return Err(error);
     }
 
-    if command.class == Class::Read && !command.is_scripting() {
+    let has_read_keys = command.class == Class::Read && !command.is_scripting() && cx.rerun.is_none();
+    if has_read_keys {
         let counts = cx.shared.handle.counts();
         // A value or a positive number in the reply saves a second lookup.
         let reply_shows_hit = matches!(cx.out.bytes.get(start..), Some([b'$' | b':', b'1'..=b'9', ..]));

@@ -11,7 +11,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, PREFETCH_KEYS_MAX};
 use rumormill_core::{Member, Receipt};
 
-use super::budget::{Attempts, CommandMemory, Mode};
+use super::budget::{Attempts, CommandMemory, Mode, Rerun};
 use super::commands::client::{Wait, allow_watch};
 use super::context::{Client, Context, Restrictions, Settings, Shared, TimeLimit};
 use super::error::{Cause, Error, Result};
@@ -72,6 +72,8 @@ struct Uncommitted {
 /// What has happened inside a transaction of the core, before its commit.
 struct Executed {
     result: Result,
+    /// The command has asked to run again, so `result` means nothing.
+    rerun: Option<Rerun>,
     has_writes: bool,
     /// The space that the writes need in the store.
     needed_space: usize,
@@ -593,6 +595,15 @@ impl Session {
         }
     }
 
+    /// Discards the reply from `start` on, and makes its command run again in the way that it has asked for.
+    #[cold]
+    fn pause_for_rerun(&mut self, start: usize, rerun: Rerun) -> Result<Flow> {
+        self.attempts.grant(rerun)?;
+        self.replies.truncate(start);
+        self.pause = Some(Pause::Memory(Duration::ZERO));
+        Ok(Flow::Yield)
+    }
+
     /// Discards the reply from `start` on, and makes its command run again, if the memory that it lacks can be freed.
     /// If its commit has failed, the writes need `needed_space` in the store. Returns `None` if `error` is final.
     #[cold]
@@ -678,7 +689,7 @@ impl Session {
 
     /// Runs `body` in a transaction of the core. Returns an error only if it does not depend on the data. If
     /// `body` writes although the job may not, it is rolled back and has to run again. So does
-    /// one that is short of memory that can be freed.
+    /// one that is short of memory that can be freed, or that asks for it.
     #[inline]
     fn transact(
         &mut self,
@@ -707,23 +718,25 @@ impl Session {
                 mode: self.attempts.mode,
                 scratch_bytes: memory.scratch_bytes,
                 may_scan: self.attempts.may_scan,
+                rerun: None,
                 wall_us: node.now.wall_us.unwrap_or(0),
                 scan_index: self.is_batch_start.then_some(&mut *node.scan_index),
                 unindexed_keys: None,
             };
             let result = body(&mut cx).and_then(|()| cx.out.check_size());
+            let rerun = cx.rerun.filter(|_| !cx.tx.is_out_of_memory());
             let result = if tx.is_out_of_memory() { Err(Error::WORKSPACE_FULL) } else { result };
 
             let needed_space = tx.needed_space();
-            let is_aborted = result.as_ref().is_err_and(Error::is_fatal);
+            let is_aborted = rerun.is_some() || result.as_ref().is_err_and(Error::is_fatal);
             let has_writes = !is_aborted && tx.has_writes();
             let is_discarded = is_aborted || (has_writes && !may_write);
             if is_discarded {
                 tx.abort();
             }
-            Executed { result, has_writes, needed_space, is_discarded }
+            Executed { result, rerun, has_writes, needed_space, is_discarded }
         });
-        let Executed { result, has_writes, needed_space, is_discarded } = executed;
+        let Executed { result, rerun, has_writes, needed_space, is_discarded } = executed;
         let kept_receipt = if is_discarded { None } else { receipt.as_ref().ok() };
         self.client.end_transaction(kept_receipt, &mut self.replies);
 
@@ -734,8 +747,12 @@ impl Session {
             return Ok(Flow::Yield);
         }
 
-        // Only a command that has failed without a change can run again.
         let receipt = receipt.map_err(|error| Error::rejected(error, node.status));
+        if let (Ok(_), Some(rerun)) = (&receipt, rerun) {
+            return self.pause_for_rerun(start, rerun);
+        }
+
+        // Only a command that has failed without a change can run again.
         let retry = match (&receipt, &result) {
             (Err(error), _) => self.pause_for_retry(start, error, Some(needed_space), node),
             (Ok(_), Err(error)) if is_discarded => self.pause_for_retry(start, error, None, node),

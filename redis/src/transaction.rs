@@ -62,6 +62,7 @@ impl QueuedCommands {
         for args in self.commands.iter() {
             let start = cx.out.len();
             match Command::find(args).and_then(|command| run_atomically(cx, command, args)) {
+                Ok(()) if cx.rerun.is_some() => return Ok(()),
                 Ok(()) => {}
                 Err(error) if error.is_fatal() => return Err(error),
                 Err(error) => {

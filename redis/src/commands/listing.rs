@@ -10,8 +10,9 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, Kind, View};
 
 use super::ranges::Copied;
+use crate::budget::Rerun;
 use crate::context::{Client, Context, DATABASES, Keyword, UnindexedKeys, integer};
-use crate::error::{Cause, Error, Rerun, Result};
+use crate::error::{Cause, Error, Result};
 use crate::glob::Pattern;
 use crate::parser::Args;
 use crate::reply::Replies;
@@ -206,10 +207,10 @@ pub(crate) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let database = cx.client.database;
     let cursor = parse_cursor(args.get(1))?;
 
-    let Some(index) = cx.scan_index.as_deref_mut() else { return Err(Rerun::WithScanIndex.into()) };
+    let Some(index) = cx.scan_index.as_deref_mut() else { return cx.run_again(Rerun::WithScanIndex) };
     let is_complete = index.build(view);
     if !is_complete {
-        return Err(Rerun::WithScanIndex.into());
+        return cx.run_again(Rerun::WithScanIndex);
     }
 
     // A scan need not return keys that are created after its start.

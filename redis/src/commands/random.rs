@@ -8,6 +8,7 @@ use rumormill_core::typed::{Key, Kind};
 use super::ranges::{Copied, Members};
 use super::ranking::Ranking;
 use super::sorted::pop_count;
+use crate::budget::Rerun;
 use crate::context::{Context, integer};
 use crate::error::{Error, Result};
 use crate::parser::Args;
@@ -43,8 +44,9 @@ enum Draw {
 }
 
 /// Chooses up to `count` distinct members, or with repeats exactly that many. O(`count` · log members).
-fn choose(cx: &mut Context<'_, '_>, key: &Key<'_>, kind: Kind, count: usize, draw: Draw) -> Result<Members> {
-    let ranking = Ranking::of(cx.tx, key, kind, cx.may_scan)?;
+/// `None` is as for [`Ranking::of`].
+fn choose(cx: &mut Context<'_, '_>, key: &Key<'_>, kind: Kind, count: usize, draw: Draw) -> Result<Option<Members>> {
+    let Some(ranking) = Ranking::of(cx.tx, key, kind, cx.may_scan)? else { return Ok(None) };
     let len = ranking.len();
     let count = if draw == Draw::WithRepeats && len > 0 { count } else { count.min(len) };
     if count > cx.out.limit {
@@ -65,14 +67,17 @@ fn choose(cx: &mut Context<'_, '_>, key: &Key<'_>, kind: Kind, count: usize, dra
         copied.add(members.last().map_or(&[], |(name, _)| name))?;
         cx.time_limit.spend(ranking.cost())?;
     }
-    Ok(members)
+    Ok(Some(members))
 }
 
 /// `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`.
 pub(crate) fn members(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind) -> Result {
     let key = cx.key(args.get(1));
     if args.len() == 2 {
-        match choose(cx, &key, kind, 1, Draw::WithRepeats)?.first() {
+        let Some(members) = choose(cx, &key, kind, 1, Draw::WithRepeats)? else {
+            return cx.run_again(Rerun::WithoutIndex);
+        };
+        match members.first() {
             Some((name, _)) => cx.out.bulk(name),
             None => cx.out.null(),
         }
@@ -96,7 +101,9 @@ pub(crate) fn members(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind) -> R
     }
 
     let draw = if count < 0 { Draw::WithRepeats } else { Draw::Distinct };
-    let members = choose(cx, &key, kind, usize::try_from(count.abs()).unwrap_or(usize::MAX), draw)?;
+    let Some(members) = choose(cx, &key, kind, usize::try_from(count.abs()).unwrap_or(usize::MAX), draw)? else {
+        return cx.run_again(Rerun::WithoutIndex);
+    };
 
     let hash = if has_pairs && kind == Kind::Hash { cx.tx.get(&key) } else { None };
     cx.out.members(members.len(), has_pairs);
@@ -118,7 +125,9 @@ pub(crate) fn spop(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let count = pop_count(args)?;
     cx.allow_local_check(args.get(1))?;
 
-    let members = choose(cx, &key, Kind::Set, count.unwrap_or(1), Draw::Distinct)?;
+    let Some(members) = choose(cx, &key, Kind::Set, count.unwrap_or(1), Draw::Distinct)? else {
+        return cx.run_again(Rerun::WithoutIndex);
+    };
     cx.tx.remove(&key, Kind::Set, members.iter().map(|(name, _)| &name[..]))?;
 
     match count {

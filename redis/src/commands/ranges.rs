@@ -7,9 +7,9 @@ use rumormill_core::typed::{Bytes, Found, Key, Kind};
 
 use super::ranking::Ranking;
 use super::scores::ScoreBound;
-use crate::budget::Mode;
+use crate::budget::{Mode, Rerun};
 use crate::context::{Context, Keyword, find, integer};
-use crate::error::{Error, Rerun, Result};
+use crate::error::{Error, Result};
 use crate::limits::ATOMIC_REMOVALS_MAX;
 use crate::parser::Args;
 use crate::spec::By;
@@ -349,7 +349,9 @@ fn list_range(cx: &mut Context<'_, '_>, args: Args<'_>, form: Form) -> Result {
 
     let key = cx.key(args.get(1));
     let query = Query::parse(args.tail(1), form)?;
-    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
+    let Some(ranking) = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)? else {
+        return cx.run_again(Rerun::WithoutIndex);
+    };
     let ranks = query.ranks(&ranking);
 
     cx.out.members(ranks.len(), query.with_scores);
@@ -371,7 +373,9 @@ fn list_range(cx: &mut Context<'_, '_>, args: Args<'_>, form: Form) -> Result {
 pub(crate) fn zrangestore(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let key = cx.key(args.get(2));
     let query = Query::parse(args.tail(2), Form::RangeStore)?;
-    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
+    let Some(ranking) = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)? else {
+        return cx.run_again(Rerun::WithoutIndex);
+    };
     let members = copy_ranks(&ranking, query.ranks(&ranking), cx.scratch_bytes)?;
     store(cx, args.get(1), Kind::SortedSet, &members)
 }
@@ -380,7 +384,9 @@ pub(crate) fn zrangestore(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
 pub(crate) fn count(cx: &mut Context<'_, '_>, args: Args<'_>, by: By) -> Result {
     let key = cx.key(args.get(1));
     let span = Span::parse(by, args.get(2), args.get(3))?;
-    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
+    let Some(ranking) = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)? else {
+        return cx.run_again(Rerun::WithoutIndex);
+    };
     cx.out.count(span.ranks(&ranking).len());
     Ok(())
 }
@@ -394,12 +400,16 @@ pub(crate) fn remove(cx: &mut Context<'_, '_>, args: Args<'_>, by: By) -> Result
     // has found the range small.
     let must_count = cx.mode == Mode::AtomicIfSmall && !cx.may_scan && !Ranking::is_quick(cx.tx, &key);
     if must_count && find(cx.tx, &key, Kind::SortedSet)?.is_some_and(|set| span.is_large_in(&set)) {
-        return Err(Rerun::InSteps.into());
+        return cx.run_again(Rerun::InSteps);
     }
 
-    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
+    let Some(ranking) = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)? else {
+        return cx.run_again(Rerun::WithoutIndex);
+    };
     let ranks = span.ranks(&ranking);
-    cx.mode.allow_removal(ranks.len())?;
+    if cx.mode.needs_steps(ranks.len()) {
+        return cx.run_again(Rerun::InSteps);
+    }
     let members = copy_ranks(&ranking, ranks, cx.scratch_bytes)?;
 
     let removed = remove_members(cx, &key, &members)?;

@@ -105,8 +105,7 @@ impl RankBounds {
             return Ok(Self { first, last });
         }
 
-        let may_scan = true;
-        let ranking = Ranking::of(tx, key, Kind::SortedSet, may_scan)?;
+        let ranking = Ranking::indexed_or_scanned(tx, key, Kind::SortedSet)?;
         let ranks = ranks.within(ranking.len());
         if ranks.is_empty() {
             return Ok(Self::EMPTY);

@@ -120,9 +120,24 @@ impl<'a> Scanned<'a> {
 }
 
 impl<'a> Ranking<'a> {
-    /// Without `may_scan`, a missing index is an error, after which the session tries again with it.
-    pub(super) fn of(tx: &'a mut Transaction<'_, Heap>, key: &'a Key<'_>, kind: Kind, may_scan: bool) -> Result<Self> {
-        if may_scan && tx.ranking(key, kind).err() == Some(TypeError::OutOfMemory) {
+    /// Returns `None` if the index does not fit and the command may not scan yet. It then has to run again.
+    pub(super) fn of(
+        tx: &'a mut Transaction<'_, Heap>,
+        key: &'a Key<'_>,
+        kind: Kind,
+        may_scan: bool,
+    ) -> Result<Option<Self>> {
+        if may_scan {
+            return Self::indexed_or_scanned(tx, key, kind).map(Some);
+        }
+        match tx.ranking(key, kind) {
+            Err(TypeError::OutOfMemory) => Ok(None),
+            index => Ok(Some(Self::Indexed(index?))),
+        }
+    }
+
+    pub(super) fn indexed_or_scanned(tx: &'a mut Transaction<'_, Heap>, key: &'a Key<'_>, kind: Kind) -> Result<Self> {
+        if tx.ranking(key, kind).err() == Some(TypeError::OutOfMemory) {
             let found = tx.get(key).ok_or(TypeError::OutOfMemory)?;
             return Ok(Self::Scanned(Box::new(Scanned::new(found))));
         }

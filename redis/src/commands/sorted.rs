@@ -5,6 +5,7 @@ use rumormill_core::typed::{Kind, TypeError};
 use super::ranges::{Members, Order, copy_ranks, remove_members};
 use super::ranking::Ranking;
 use super::scores::parse_score;
+use crate::budget::Rerun;
 use crate::context::{Context, Keyword, find, integer};
 use crate::error::{Error, Result};
 use crate::parser::Args;
@@ -145,7 +146,9 @@ pub(crate) fn zrank(cx: &mut Context<'_, '_>, args: Args<'_>, order: Order) -> R
         return Ok(());
     };
 
-    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
+    let Some(ranking) = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)? else {
+        return cx.run_again(Rerun::WithoutIndex);
+    };
     let rank = ranking.rank(score, name);
     cx.out.count(match order {
         Order::Ascending => rank,
@@ -169,10 +172,10 @@ pub(super) fn pop_count(args: Args<'_>) -> Result<Option<usize>> {
     }
 }
 
-/// Removes the members that come first in `order`, and returns them in that order.
-fn pop(cx: &mut Context<'_, '_>, name: &[u8], count: usize, order: Order) -> Result<Members> {
+/// Removes the members that come first in `order`, and returns them in that order. `None` is as for [`Ranking::of`].
+fn pop(cx: &mut Context<'_, '_>, name: &[u8], count: usize, order: Order) -> Result<Option<Members>> {
     let key = cx.key(name);
-    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
+    let Some(ranking) = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)? else { return Ok(None) };
     let len = ranking.len();
     let count = count.min(len);
     let ranks = match order {
@@ -185,14 +188,16 @@ fn pop(cx: &mut Context<'_, '_>, name: &[u8], count: usize, order: Order) -> Res
     if order == Order::Descending {
         members.reverse();
     }
-    Ok(members)
+    Ok(Some(members))
 }
 
 /// `ZPOPMIN` and `ZPOPMAX`.
 pub(crate) fn zpop(cx: &mut Context<'_, '_>, args: Args<'_>, order: Order) -> Result {
     let count = pop_count(args)?;
     cx.allow_local_check(args.get(1))?;
-    let members = pop(cx, args.get(1), count.unwrap_or(1), order)?;
+    let Some(members) = pop(cx, args.get(1), count.unwrap_or(1), order)? else {
+        return cx.run_again(Rerun::WithoutIndex);
+    };
 
     // Without a count, the one pair is the whole reply.
     if count.is_some() || members.is_empty() || !cx.out.is_resp3 {
@@ -228,7 +233,7 @@ pub(crate) fn zmpop(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
         cx.out.null_array();
         return Ok(());
     };
-    let members = pop(cx, name, count, order)?;
+    let Some(members) = pop(cx, name, count, order)? else { return cx.run_again(Rerun::WithoutIndex) };
 
     cx.out.array(2);
     cx.out.bulk(name);

@@ -203,6 +203,9 @@ impl Engine {
                 Ok(args) => report_permission(cx, args),
                 Err(error) => Err(error),
             };
+            if cx.rerun.is_some() {
+                return Err(limits.interrupt());
+            }
             match result {
                 Ok(()) => {}
                 Err(error) if error.is_fatal() => return Err(limits.abort(error)),

@@ -27,10 +27,28 @@ struct State {
     deadline: Option<Instant>,
     /// Since the clock was read.
     instructions: u32,
-    /// Why the script must end. Once set, every check fails.
-    failure: Option<Error>,
+    /// Once set, every check fails.
+    end: Option<End>,
     /// The script has exceeded a limit whose error it may catch.
     was_too_deep: bool,
+}
+
+/// Why a script must end before it has finished.
+#[derive(Debug)]
+enum End {
+    Failure(Error),
+    /// One of its commands has asked to run again, and so the whole script will.
+    Rerun,
+}
+
+impl End {
+    /// The error that unwinds the interpreter.
+    fn raise(&self) -> mlua::Error {
+        match self {
+            Self::Failure(error) => mlua::Error::runtime(&error.text),
+            Self::Rerun => mlua::Error::runtime("the script starts again"),
+        }
+    }
 }
 
 impl Limits {
@@ -68,10 +86,13 @@ impl Limits {
         deadline
     }
 
-    /// Returns the script's own result, unless it has exceeded a limit.
+    /// Returns the script's own result, unless it has exceeded a limit or will run again.
     pub(super) fn finish(&self, result: Result) -> Result {
-        let State { failure, was_too_deep, .. } = std::mem::take(&mut *self.state());
-        let Some(error) = failure.or(result.err()) else { return Ok(()) };
+        let State { end, was_too_deep, .. } = std::mem::take(&mut *self.state());
+        let error = match (end, result) {
+            (Some(End::Rerun), _) | (None, Ok(())) => return Ok(()),
+            (Some(End::Failure(error)), _) | (None, Err(error)) => error,
+        };
         Err(if was_too_deep && !error.is_fatal() { error.caused_by(Cause::Limit) } else { error })
     }
 
@@ -84,9 +105,12 @@ impl Limits {
 
     /// Records why the script must end, and returns the error that ends it.
     pub(super) fn abort(&self, failure: Error) -> mlua::Error {
-        let mut state = self.state();
-        let first_failure = state.failure.get_or_insert(failure);
-        mlua::Error::runtime(&first_failure.text)
+        self.state().end.get_or_insert(End::Failure(failure)).raise()
+    }
+
+    /// Like [`Limits::abort`] for a script that will run again, and has not failed.
+    pub(super) fn interrupt(&self) -> mlua::Error {
+        self.state().end.get_or_insert(End::Rerun).raise()
     }
 
     /// Fails if the script must end. The work since the last call was that of `instructions`, or unknown if that is 0.
@@ -96,12 +120,12 @@ impl Limits {
         if instructions == 0 || state.instructions >= CHECK_INTERVAL {
             state.instructions = 0;
             if state.deadline.is_some_and(|deadline| Instant::now() > deadline) {
-                state.failure.get_or_insert(Error::TIMED_OUT);
+                state.end.get_or_insert(End::Failure(Error::TIMED_OUT));
             }
         }
 
-        match &state.failure {
-            Some(failure) => Err(mlua::Error::runtime(&failure.text)),
+        match &state.end {
+            Some(end) => Err(end.raise()),
             None => Ok(()),
         }
     }
