@@ -5,7 +5,7 @@ use std::fmt::{Display, Formatter};
 /// Why a node did not start, or why it failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Failure {
+pub(crate) enum Failure {
     /// An option, or a file that it names, is invalid. A restart does not help.
     Options(String),
     /// Any other failure, such as an address in use or a disk error.

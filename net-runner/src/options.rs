@@ -1,6 +1,5 @@
 //! The service's options. Flags override the environment, which overrides the configuration file.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -149,10 +148,10 @@ fn eviction_parser() -> impl TypedValueParser<Value = Policy> {
 /// The options of a node.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "rumormill-net", version, max_term_width = 110)]
-pub struct ServiceOptions {
+pub(crate) struct ServiceOptions {
     /// Unique name of this node: 1 to 64 letters, digits and the characters . - _ [default: the host name]
     #[arg(short, long, env = "RUMORMILL_NAME", value_parser = name)]
-    pub name: String,
+    pub(crate) name: String,
 
     /// Seed nodes through which to join the cluster; one reachable seed is enough. A HOST without a NAME means every node
     /// that it resolves to. All nodes can use the same list: if no cluster exists yet, one of the seeds starts it
@@ -285,7 +284,7 @@ pub struct ServiceOptions {
 
     /// The options that the service shares with the `rumormill` program.
     #[command(flatten)]
-    pub core: rumormill::options::Options,
+    pub(crate) core: rumormill::options::Options,
 }
 
 /// The encoding of gossip.
@@ -351,7 +350,7 @@ fn host(text: &str) -> Result<String, String> {
 impl ServiceOptions {
     /// Parses the options. Exits the process after printing the help or an error.
     #[must_use]
-    pub fn read(args: &[OsString]) -> Self {
+    pub(crate) fn read(args: &[OsString]) -> Self {
         let mut command = command();
         let file = ConfigFile::read(&command, args);
         let mut file =
@@ -472,7 +471,7 @@ impl ServiceOptions {
     ///
     /// # Errors
     /// The secret or key is missing or invalid.
-    pub fn identity(&self) -> Result<Identity, String> {
+    pub(crate) fn identity(&self) -> Result<Identity, String> {
         if let Some(path) = &self.key_file {
             return read_key(path).and_then(|key| Identity::listed(&key, &self.peer)).map_err(|why| why.to_string());
         }
@@ -497,7 +496,7 @@ impl ServiceOptions {
     ///
     /// # Errors
     /// The system cannot create the runtime.
-    pub fn runtime(&self) -> std::io::Result<Runtime> {
+    pub(crate) fn runtime(&self) -> std::io::Result<Runtime> {
         match self.threads {
             1 => Builder::new_current_thread().enable_all().build(),
             threads => Builder::new_multi_thread().worker_threads(threads.into()).enable_all().build(),
@@ -605,7 +604,7 @@ fn in_sections(mut command: Command) -> Command {
 ///
 /// # Errors
 /// The shell is not supported.
-pub fn completion(shell: &str) -> Result<String, String> {
+pub(crate) fn completion(shell: &str) -> Result<String, String> {
     let shell: clap_complete::Shell =
         shell.to_ascii_lowercase().parse().map_err(|_| "rumormill-net completion needs a shell: bash, zsh or fish")?;
     let others = ["demo", "new-secret", "public-key", "completion"].map(Command::new);
@@ -613,12 +612,6 @@ pub fn completion(shell: &str) -> Result<String, String> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "rumormill-net", &mut script);
     String::from_utf8(script).map_err(|error| error.to_string())
-}
-
-/// The names of all options, for checking the documentation.
-#[must_use]
-pub fn names() -> BTreeSet<String> {
-    command().get_arguments().filter_map(|arg| arg.get_long().map(str::to_owned)).collect()
 }
 
 #[cfg(test)]

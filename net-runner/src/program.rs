@@ -1,16 +1,18 @@
-//! `rumormill-net`: a gossip node as a service on a network.
-
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-mod allocator;
+//! Chooses between a node and the subcommands, and turns the result into an exit status.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use rumormill_net::options::{self, ServiceOptions};
-use rumormill_net::{Failure, ctl, demo, identity, run_service};
+use rumormill_cluster::runner::identity;
 use tokio::signal::unix::{SignalKind, signal};
 
-fn main() -> ExitCode {
+use crate::failure::Failure;
+use crate::options::{self, ServiceOptions};
+use crate::service::run_service;
+use crate::{ctl, demo};
+
+/// Runs `rumormill-net` with the arguments of the process.
+pub fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     if args.get(1).is_some_and(|first| first == "ctl") {
         return ctl::exit_code(&args[1..]);
@@ -43,7 +45,7 @@ fn exit_code(done: Result<(), Failure>) -> ExitCode {
 /// Runs a node.
 fn run_node(args: &[OsString]) -> ExitCode {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    allocator::configure();
+    crate::allocator::configure();
     // The tables reserve address space and touch little of it, but a huge page is resident as a whole. If the kernel
     // refuses, the node merely uses more memory.
     #[cfg(target_os = "linux")]
@@ -74,6 +76,6 @@ fn completion(shell: Option<&OsString>) -> Result<(), String> {
 /// Prints the public key of the private key in a file.
 fn public_key(path: Option<&OsString>) -> Result<(), String> {
     let path = path.ok_or("rumormill-net public-key needs the file of --key-file")?;
-    let secret = rumormill_cluster::runner::identity::read_key(path.as_ref()).map_err(|why| why.to_string())?;
+    let secret = identity::read_key(path.as_ref()).map_err(|why| why.to_string())?;
     ctl::print(&format!("{}\n", identity::public_key(&secret).map_err(|why| why.to_string())?))
 }

@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 ///
 /// # Errors
 /// Writing to stdout failed.
-pub fn print(text: &str) -> Result<(), String> {
+pub(crate) fn print(text: &str) -> Result<(), String> {
     match write(text) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         written => written.map_err(|error| format!("standard output: {error}")),

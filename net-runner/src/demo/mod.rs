@@ -20,7 +20,7 @@ use node::{Folder, Node};
 use ports::Ports;
 use rumormill_cluster::runner::text::shell_word;
 
-pub use node::NODE;
+pub(crate) use node::NODE;
 
 /// The pause between steps. It lets a person follow along, and lets gossip go quiet as it would between typed commands.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -40,7 +40,7 @@ struct Options {
 ///
 /// # Errors
 /// The step that failed, and why.
-pub fn main(args: &[OsString]) -> Result<(), String> {
+pub(crate) fn main(args: &[OsString]) -> Result<(), String> {
     let options = Options::parse_from(&args[1..]);
     let runtime = runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
     runtime.block_on(async {
@@ -72,7 +72,7 @@ pub fn main(args: &[OsString]) -> Result<(), String> {
 }
 
 /// Exits when stdin is closed, so that the demo's nodes stop even if the demo is killed.
-pub fn end_with_stdin() {
+pub(crate) fn end_with_stdin() {
     thread::spawn(|| {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         process::exit(0);

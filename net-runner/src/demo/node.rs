@@ -18,7 +18,7 @@ use crate::ctl;
 use rumormill_cluster::runner::identity::new_secret;
 
 /// The first argument of a demo node's process. The node's options follow.
-pub const NODE: &str = "demo-node";
+pub(crate) const NODE: &str = "demo-node";
 /// How long a node may take to give the expected answer.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The polling interval.

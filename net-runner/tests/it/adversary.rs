@@ -8,8 +8,8 @@ use std::thread;
 
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Endpoint};
+use rumormill_cluster::runner::identity::Identity;
 use rumormill_cluster::runner::transport::tls;
-use rumormill_net::identity::Identity;
 use serde_json::json;
 
 use crate::support::{Node, SECRET, TIMEOUT, until};

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use rumormill_net::identity::new_secret;
+use rumormill_cluster::runner::identity::new_secret;
 
 use crate::support::{Folder, Node, SECRET, binary, exists, until};
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use rumormill_net::identity::new_secret;
+use rumormill_cluster::runner::identity::new_secret;
 
 use crate::support::{Folder, Node, Signal, binary, certificate, output, until};
 

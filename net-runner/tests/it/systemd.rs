@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rumormill_net::identity::new_secret;
+use rumormill_cluster::runner::identity::new_secret;
 
 use crate::support::{Folder, Node, SECRET};
 
