@@ -185,10 +185,12 @@ pub mod stats;
 pub mod storage;
 #[doc(hidden)]
 pub mod time;
-#[cfg(feature = "alloc")]
-pub mod typed;
 #[doc(hidden)]
 pub mod wire;
+
+// The two deletion protocols. They come last, so that the page of `Member` starts with the methods in `node`.
+mod keyspace;
+mod plain;
 
 #[doc(inline)]
 pub use causality::{Dot, Sum};
@@ -198,23 +200,30 @@ pub use client::Call;
 pub use client::{Operation, OperationError, OperationErrorKind};
 #[doc(inline)]
 pub use config::{Config, ConfigError, Options, Strategy, Workload};
+#[doc(inline)]
+pub use engine::Event;
 #[cfg(feature = "alloc")]
 #[doc(inline)]
 pub use engine::OwnedEvent;
-#[doc(hidden)]
-pub use engine::Unconfirmed;
-#[doc(inline)]
-pub use engine::{DeletionStats, Event, Expiry, FEATURE_LEVEL_MAX};
 #[doc(inline)]
 pub use id::{NodeIndex, Value};
 #[doc(inline)]
 pub use journal::Batch;
+#[doc(hidden)]
+pub use keyspace::engine::Unconfirmed;
+#[doc(inline)]
+pub use keyspace::engine::{DeletionStats, FEATURE_LEVEL_MAX};
+#[cfg(feature = "alloc")]
+#[doc(inline)]
+pub use keyspace::typed;
 #[doc(inline)]
 pub use node::{
     JoinError, Member, Node, Receipt, Recovered, Recovery, RecoveryError, Rejected, Ticket, Undone, UpdateError,
 };
 #[doc(inline)]
 pub use output::{Sink, SinkFull, SliceSink, Timer, Transmit, Wakeup};
+#[doc(inline)]
+pub use plain::engine::Expiry;
 #[doc(hidden)]
 pub use replicated::StoreBudget;
 #[doc(inline)]

@@ -35,8 +35,8 @@ pub fn check(script: &[u8]) {
     check_log_of(KEYSPACE, script);
 }
 
-fn check_log_of(level: u8, script: &[u8]) {
-    let mut cluster = history(level);
+fn check_log_of(feature_level: u8, script: &[u8]) {
+    let mut cluster = history(feature_level);
     let mut original = Vec::new();
     cluster.with_disk(0, |disk| original.extend(disk.batches().map(|(number, bytes)| (number, bytes.to_vec()))));
     let log = edited(original.clone(), script);
@@ -69,21 +69,21 @@ fn shown(cluster: &Cluster<Node<Heap>>) -> (State, Option<i128>) {
     (state, member.counter("hits"))
 }
 
-fn options(level: u8) -> Options {
+fn options(feature_level: u8) -> Options {
     let mut options = Options::new(Config { durable: true, ..Config::default() });
     // As in the node and the service, whose logs these are.
     options.saves_before_sending = false;
     options.limits = Some(LIMITS);
-    options.feature_level = level;
+    options.feature_level = feature_level;
     options
 }
 
 /// Returns a cluster whose first node has written the log, and whose second node is down.
-fn history(level: u8) -> Cluster<Node<Heap>> {
+fn history(feature_level: u8) -> Cluster<Node<Heap>> {
     let mut cluster = Cluster::vacant(["n1", "n2"], Links::default(), 1);
     for at in 0..2 {
         cluster.set_disk(at, Disk::new(1_000, 1));
-        cluster.start(at, |seat| seat.node_with_options(options(level)));
+        cluster.start(at, |seat| seat.node_with_options(options(feature_level)));
     }
 
     let put = |key, ttl_ms| Operation::Put { key: Value::Text(key), value: Value::Int(1), ttl_ms };
@@ -97,10 +97,10 @@ fn history(level: u8) -> Cluster<Node<Heap>> {
     let element = Operation::SetAdd { set: "online", element: "ada" };
     execute(&mut cluster, 0, &[put("expires", Some(60_000)), delete, reset, element]);
 
-    if level == KEYSPACE {
+    if feature_level == KEYSPACE {
         for names in [["a", "b", "c", "d", "e", "f", "g"], ["h", "i", "j", "k", "l", "m", "n"]] {
             // The peer is reachable in between, so it may store the expired values.
-            cluster.start(1, |seat| seat.node_with_options(options(level)));
+            cluster.start(1, |seat| seat.node_with_options(options(feature_level)));
             cluster.run_for_ms(100);
             cluster.crash(1);
             execute(&mut cluster, 0, &names.map(|name| put(name, Some(100))));

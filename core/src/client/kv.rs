@@ -6,9 +6,9 @@ use super::operation::{Operation, execute};
 use super::payload::PayloadSink;
 use super::seconds::parse_micros;
 use super::{Answered, Application, ClientProtocol, Context, Problem, Strings, decode_value};
-#[cfg(feature = "alloc")]
-use crate::engine::Untyped;
 use crate::id::Value;
+#[cfg(feature = "alloc")]
+use crate::keyspace::engine::Untyped;
 use crate::output::Sink;
 use crate::replicated::{LwwMap, Needs};
 #[cfg(feature = "alloc")]

@@ -6,7 +6,7 @@ use super::problem::ProblemText;
 use super::{Problem, check_text_limit, too_long};
 use crate::engine::Engine;
 use crate::id::Value;
-use crate::replicated::keyspace::typed_entry::BASE64_PREFIX;
+use crate::keyspace::typed_entry::BASE64_PREFIX;
 use crate::replicated::{Bound, NAMES_BYTES_MAX, Named, Product, WriteError, is_reserved};
 use crate::storage::{Limits, Text};
 use crate::time::Instant;

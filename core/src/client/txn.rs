@@ -3,9 +3,9 @@
 use super::kv::{Answer, make_space};
 use super::payload::{PayloadSink, write_token};
 use super::{Answered, Application, ClientProtocol, Context, Problem, Strings, decode_value};
-#[cfg(feature = "alloc")]
-use crate::engine::Untyped;
 use crate::id::Value;
+#[cfg(feature = "alloc")]
+use crate::keyspace::engine::Untyped;
 use crate::output::Sink;
 use crate::replicated::{LwwMap, Needs};
 use crate::storage::Buf;

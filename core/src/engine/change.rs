@@ -1,10 +1,11 @@
 //! Makes local changes, and announces them to gossip and events.
 
 use super::events::Queued;
-use super::{Engine, NO_SOURCE_PEER, keyspace};
+use super::{Engine, NO_SOURCE_PEER};
 use crate::causality::Entry;
 use crate::gossip::DotRange;
 use crate::id::{NodeIndex, Value, json_len};
+use crate::keyspace::engine as keyspace;
 use crate::replicated::{Accepted, Bound, Change, Expiring, LwwMap, Product, Replica, Store, WriteError};
 use crate::storage::Text;
 use crate::time::Instant;
@@ -93,7 +94,7 @@ impl<S: Product> Engine<S> {
 
     /// Every local write of the map ends here. Evicts dead entries until `write` succeeds, and announces its change.
     #[inline(always)]
-    pub(super) fn write_with(
+    pub(crate) fn write_with(
         &mut self,
         now: Instant,
         mut write: impl FnMut(&mut Replica<S>) -> Result<(Option<Accepted>, u64), WriteError>,

@@ -47,7 +47,7 @@ const REMOVED_KEYS_BYTES: usize = 3 << 20;
 
 /// An event in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Queued {
+pub(crate) enum Queued {
     Applied(Dot),
     /// The deletion of a key whose slot was freed. `key` is an offset into [`Events::removed_keys`].
     Removed {
@@ -63,7 +63,7 @@ pub(super) enum Queued {
 /// The event queue. After an overflow it returns the queued events, then the number of dropped events, then newer
 /// events.
 #[derive(Clone)]
-pub(super) struct Events<S: Storage> {
+pub(crate) struct Events<S: Storage> {
     /// A ring buffer.
     slots: S::PerEvent<Queued>,
     /// The slot of the oldest event.
@@ -94,11 +94,11 @@ impl<S: Storage> Events<S> {
     }
 
     /// Whether events are queued and none was dropped, which suggests that the driver is polling them.
-    pub(super) fn is_awaiting_poll(&self) -> bool {
+    pub(crate) fn is_awaiting_poll(&self) -> bool {
         self.waiting > 0 && self.missed == 0
     }
 
-    pub(super) fn push(&mut self, event: Queued) {
+    pub(crate) fn push(&mut self, event: Queued) {
         // To preserve order, every event after a dropped one is dropped too, until `pop` has reported the gap.
         let has_space = Self::HAS_SLOTS && self.missed == 0 && self.waiting < self.slots.len();
 
@@ -112,12 +112,12 @@ impl<S: Storage> Events<S> {
         }
     }
 
-    pub(super) fn push_applied(&mut self, dot: Dot) {
+    pub(crate) fn push_applied(&mut self, dot: Dot) {
         self.push(Queued::Applied(dot));
     }
 
     /// Follows the changes of `from`, which have moved behind `last`.
-    pub(super) fn move_row(&mut self, from: RowId, last: Dot) {
+    pub(crate) fn move_row(&mut self, from: RowId, last: Dot) {
         for event in self.slots.iter_mut() {
             if let Queued::Applied(dot) = event
                 && dot.row == from
@@ -128,7 +128,7 @@ impl<S: Storage> Events<S> {
     }
 
     /// Queues the deletion of a value that is about to be freed without a tombstone.
-    pub(super) fn push_removed(&mut self, dot: Dot, key: Value<'_>) {
+    pub(crate) fn push_removed(&mut self, dot: Dot, key: Value<'_>) {
         match self.store_removed_key(dot, key) {
             Some(event) => self.push(event),
             None => self.missed += 1,
@@ -137,7 +137,7 @@ impl<S: Storage> Events<S> {
 
     /// Called before a dead entry is freed. If the entry's event is still queued, gives the event its own copy of the
     /// key. O(queued events).
-    pub(super) fn keep_key(&mut self, dot: Dot, key: Value<'_>) {
+    pub(crate) fn keep_key(&mut self, dot: Dot, key: Value<'_>) {
         let mut slots = (0..self.waiting).map(|behind| self.ring_index(behind));
         let Some(at) = slots.find(|at| self.slots.get(*at) == Some(&Queued::Applied(dot))) else { return };
 

@@ -5,7 +5,7 @@
 //! - A reset writes an offset for a part that its writer may still add to, instead of deleting it. A concurrent
 //!   addition then survives without bringing back what its writer had counted before. A part whose offset covers its
 //!   last write is *spent*. The keyspace hides and frees such a pair, and the plain map deletes it
-//!   (`reclaim/spent.rs`).
+//!   (`plain/engine/spent.rs`).
 //! - An offset would be wrong for a key that starts from 0 again. In the plain map, only a part whose key has a
 //!   generation gets one, because its writer never reuses that key. The parts of boards have none.
 
@@ -18,7 +18,7 @@ use crate::replicated::{
 use crate::time::Instant;
 
 /// The generation of a key whose writer needs only one in each epoch.
-pub(super) const NO_GENERATION: u64 = 0;
+pub(crate) const NO_GENERATION: u64 = 0;
 
 /// Who has made a write that is to be cancelled.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,14 +29,14 @@ enum Writer {
 }
 
 /// A copy of an entry of a counter or set.
-pub(super) struct EntryCopy {
+pub(crate) struct EntryCopy {
     pub(super) key: KeyText,
     value: i64,
     stamp_us: u64,
 }
 
 impl EntryCopy {
-    pub(super) fn of((key, value, stamp_us): (Value<'_>, Option<Value<'_>>, u64)) -> Option<Self> {
+    pub(crate) fn of((key, value, stamp_us): (Value<'_>, Option<Value<'_>>, u64)) -> Option<Self> {
         let Value::Text(key) = key else { return None };
         Some(Self { key: key.try_into().ok()?, value: integer(value?), stamp_us })
     }
@@ -87,7 +87,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Adds to the counter part with this key.
-    pub(super) fn add_to_part(&mut self, key: &str, delta: i64, now: Instant) -> Result<Option<Accepted>, WriteError> {
+    pub(crate) fn add_to_part(&mut self, key: &str, delta: i64, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let key = Value::Text(key);
         let counted = self.replica.latest_with_staged(key).and_then(|(value, _)| value).map_or(0, integer);
         let total = counted.checked_add(delta).ok_or(WriteError::Overflow)?;
@@ -158,7 +158,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    pub(super) fn is_in_own_row(&self, at: u32) -> bool {
+    pub(crate) fn is_in_own_row(&self, at: u32) -> bool {
         self.replica.store.map.dot(at).is_some_and(|dot| Some(dot.row) == self.replica.own_row())
     }
 
@@ -330,12 +330,12 @@ impl<S: Product> Engine<S> {
     }
 
     /// Deletes a key with the timestamp of the write that was seen.
-    pub(super) fn delete_seen(&mut self, seen: &EntryCopy, now: Instant) -> Result<Option<Accepted>, WriteError> {
+    pub(crate) fn delete_seen(&mut self, seen: &EntryCopy, now: Instant) -> Result<Option<Accepted>, WriteError> {
         self.change(&Change::Entry(LwwMap::<S>::delete(Value::Text(&seen.key), seen.stamp_us)), now)
     }
 
     /// The key that this node writes in its present epoch.
-    pub(super) fn own_key(&mut self, named: &Named<'_>, generation: u64) -> Result<KeyText, WriteError> {
+    pub(crate) fn own_key(&mut self, named: &Named<'_>, generation: u64) -> Result<KeyText, WriteError> {
         // The key names this node's row, so it has to be rewritten if the node continues an earlier row.
         self.named_rewriter = Some(Self::rewrite_named);
 

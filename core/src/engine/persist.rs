@@ -101,7 +101,7 @@ impl<S: Product> Engine<S> {
         {
             journal.merged_own(own_row, seq_before, replica.own_seq());
             replica.close_to_changes(None);
-            replica.set_saved(journal.is_saved());
+            replica.set_saved(journal.has_whole_state());
         }
     }
 
@@ -192,7 +192,7 @@ impl<S: Product> Engine<S> {
 
     /// Marks a range of dots as not yet written to disk.
     #[inline]
-    pub(super) fn mark_unsaved(&mut self, range: DotRange, now: Instant) {
+    pub(crate) fn mark_unsaved(&mut self, range: DotRange, now: Instant) {
         if let Some(journal) = self.journal.as_deref_mut() {
             journal.touched(range.row, range.from, now);
             if self.replica.causality.rows.is_dormant(range.row) {

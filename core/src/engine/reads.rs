@@ -202,7 +202,7 @@ impl<S: Storage> StaleReads<S> {
     }
 
     /// Clears the reads of a freed slot, which another key may reuse.
-    pub(super) fn clear_slot(&mut self, slot: u32) {
+    pub(crate) fn clear_slot(&mut self, slot: u32) {
         // Clearing an unused record would make its page resident.
         if let Some([count, ..]) = self.by_slot.get_mut(slot as usize).filter(|[count, ..]| *count > 0) {
             *count = 0;

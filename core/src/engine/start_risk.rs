@@ -89,7 +89,7 @@ impl<S: Product> Engine<S> {
 
     /// Called when polling ends. The timestamps of the peers that were reached have advanced this node's clock.
     #[inline(always)]
-    pub(super) fn end_clock_risk(&mut self, reached: Reached) {
+    pub(crate) fn end_clock_risk(&mut self, reached: Reached) {
         if Self::HAS_MAP && self.start_risk == StartRisk::Clock && !matches!(reached, Reached::Nobody) {
             self.start_risk = StartRisk::None;
         }

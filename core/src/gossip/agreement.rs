@@ -31,12 +31,12 @@ impl<S: Storage> Agreement<S> {
     /// Creates an empty set for a cluster of `nodes` and the digest `sum`. Call [`Agreement::init`] before use.
     #[must_use]
     #[inline(always)]
-    pub(super) fn uninit(nodes: usize, sum: u64) -> Self {
+    pub(crate) fn uninit(nodes: usize, sum: u64) -> Self {
         Self { bits: S::NodeBits::with_limit(nodes.div_ceil(64)), ranks: Ranks::of(nodes), agreed: 0, sum, view: 0 }
     }
 
     /// Resets the set to only `me` after a membership change.
-    pub(super) fn set_members(&mut self, ranks: &Ranks<S>, me: NodeIndex) {
+    pub(crate) fn set_members(&mut self, ranks: &Ranks<S>, me: NodeIndex) {
         self.bits = S::NodeBits::with_limit(ranks.len().div_ceil(64));
         self.ranks = ranks.clone();
         self.agreed = 0;
@@ -44,13 +44,13 @@ impl<S: Storage> Agreement<S> {
     }
 
     /// Allocates the bits and inserts `me`.
-    pub(super) fn init(&mut self, me: NodeIndex) {
+    pub(crate) fn init(&mut self, me: NodeIndex) {
         self.bits.fill_to(self.nodes().div_ceil(64), 0);
         self.insert(me);
     }
 
     /// Resets the set to only `me` if the digest or the view has changed. Returns true if the set was reset.
-    pub(super) fn refresh(&mut self, me: NodeIndex, sum: u64, view: u64) -> bool {
+    pub(crate) fn refresh(&mut self, me: NodeIndex, sum: u64, view: u64) -> bool {
         if self.sum == sum && self.view == view {
             return false;
         }
@@ -68,7 +68,7 @@ impl<S: Storage> Agreement<S> {
         self.insert(me);
     }
 
-    pub(super) fn insert(&mut self, node: NodeIndex) {
+    pub(crate) fn insert(&mut self, node: NodeIndex) {
         if let Some(rank) = self.ranks.rank(node) {
             self.insert_rank(rank);
         }
@@ -158,7 +158,7 @@ impl<S: Storage> Agreement<S> {
 
     /// Merges a set, given as hexadecimal digits, from a peer with the same digest and view. Bits beyond the cluster
     /// size are ignored.
-    pub(super) fn join(&mut self, digits: impl Iterator<Item = u8>) {
+    pub(crate) fn join(&mut self, digits: impl Iterator<Item = u8>) {
         for (at, digit) in digits.take(self.digits()).enumerate() {
             for bit in (0..4).filter(|bit| digit >> bit & 1 == 1) {
                 let rank = 4 * at + bit;

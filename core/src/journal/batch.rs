@@ -2,8 +2,9 @@
 
 use super::places::Places;
 use super::record::Writer;
-use super::{Batch, Clocks, InFlight, Incarnation, Journal, keyspace, version};
+use super::{Batch, Clocks, InFlight, Incarnation, Journal, version};
 use crate::causality::{Causality, Range, RowId, Rows};
+use crate::keyspace::journal as keyspace;
 use crate::output::{Sink, SinkFull};
 use crate::replicated::{Product, Replica};
 use crate::storage::Buf as _;

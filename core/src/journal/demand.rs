@@ -21,7 +21,7 @@ impl<S: Storage> Journal<S> {
         if self.demand.is_none() {
             self.demand = S::Chosen::new(Demand { written: 0, durable: 0, logged: None });
         }
-        if self.is_saved() {
+        if self.has_whole_state() {
             return 0;
         }
 
@@ -38,7 +38,7 @@ impl<S: Storage> Journal<S> {
     }
 
     pub(crate) fn has_saved(&self, ticket: u64) -> bool {
-        self.is_saved() || ticket <= self.demand.as_deref().map_or(0, |demand| demand.durable)
+        self.has_whole_state() || ticket <= self.demand.as_deref().map_or(0, |demand| demand.durable)
     }
 
     /// Until the next checkpoint, only the last batch of the current one is complete.

@@ -17,9 +17,8 @@
 
 mod batch;
 mod demand;
-pub(crate) mod keyspace;
 mod places;
-mod record;
+pub(crate) mod record;
 
 use crate::causality::packed::pack;
 use crate::causality::{Entry, RowId, Rows};
@@ -245,7 +244,7 @@ impl<S: Storage> Journal<S> {
     /// Whether gossip has to wait, because its digest would confirm changes that are not durable.
     #[inline]
     pub(crate) fn withholds_digest(&self) -> bool {
-        self.saves_before_sending && !self.is_saved()
+        self.saves_before_sending && !self.has_whole_state()
     }
 
     /// Whether the disk has the first incarnation of this process.
@@ -446,7 +445,7 @@ impl<S: Storage> Journal<S> {
 
     /// Whether the disk has all of the state.
     #[must_use]
-    pub fn is_saved(&self) -> bool {
+    pub fn has_whole_state(&self) -> bool {
         self.progress.save_at.is_none() && self.in_flight.is_none_or(|in_flight| !in_flight.completes_save)
     }
 

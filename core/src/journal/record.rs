@@ -32,7 +32,7 @@ const CLOCK: u8 = 9;
 const MARKED: u8 = 10;
 
 /// Upper bound on the numbers in a record, except timestamps. Sequence numbers in messages have the same bound.
-pub(super) const NUMBER_MAX: u64 = (i64::MAX / 2) as u64;
+pub(crate) const NUMBER_MAX: u64 = (i64::MAX / 2) as u64;
 
 /// Terminates the entries of a record.
 const END: u8 = 0xff;

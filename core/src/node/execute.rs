@@ -9,9 +9,9 @@ use crate::client::{
     Answer, Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem, UNKNOWN_INCARNATION,
 };
 use crate::engine::MemberChange;
-#[cfg(feature = "alloc")]
-use crate::engine::Untyped;
 use crate::id::{Value, is_valid_id};
+#[cfg(feature = "alloc")]
+use crate::keyspace::engine::Untyped;
 use crate::replicated::Bound;
 use crate::storage::Scratch as _;
 use crate::time::Now;
@@ -194,18 +194,18 @@ impl<S: Application> Member<S> {
 
     /// A receipt that is committed once the changes staged so far are durable.
     #[inline]
-    pub(super) fn issue_receipt(&self, executed: Executed) -> Receipt {
+    pub(crate) fn issue_receipt(&self, executed: Executed) -> Receipt {
         let ticket = (self.engine.replica.staged() > 0).then(|| self.ticket());
         Receipt { ticket, ..self.issue_committed_receipt(executed) }
     }
 
     /// A receipt for a result that depends on no staged change.
     #[inline]
-    pub(super) fn issue_committed_receipt(&self, Executed { stamp_us, counter }: Executed) -> Receipt {
+    pub(crate) fn issue_committed_receipt(&self, Executed { stamp_us, counter }: Executed) -> Receipt {
         Receipt { stamp_us, counter, epoch: self.epoch(), seq: self.latest_change(), ticket: None }
     }
 
-    pub(super) fn count_error(&mut self, error: OperationError) -> OperationError {
+    pub(crate) fn count_error(&mut self, error: OperationError) -> OperationError {
         self.engine.stats.errors_sent += 1;
         if let OperationErrorKind::Full(bound) = error.kind {
             self.engine.full_tables.note(bound);

@@ -3,8 +3,9 @@
 use super::{Member, UpdateError};
 use crate::causality::Dot;
 use crate::client::Application;
-use crate::engine::{Effect, Expiry};
+use crate::engine::Effect;
 use crate::id::Value;
+use crate::plain::engine::Expiry;
 use crate::replicated::{Accepted, NAMES_BYTES_MAX, Named, WriteError};
 use crate::storage::Scratch as _;
 use crate::time::{Instant, Now};

@@ -56,7 +56,7 @@ impl<S: Application> Member<S> {
         let is_kept = match self.engine.journal.as_deref_mut() {
             Some(journal) => {
                 journal.flush(now.at);
-                journal.is_saved()
+                journal.has_whole_state()
             }
             None => stay_on.iter().any(|id| *id != self.id(self.me())),
         };

@@ -36,7 +36,7 @@ impl Link {
     /// The parent and the children. A missing one is out of range.
     #[cfg(feature = "alloc")]
     #[inline]
-    pub(super) fn neighbours(&self) -> [u32; 3] {
+    pub(crate) fn neighbours(&self) -> [u32; 3] {
         [self.parent, self.child(Side::Before), self.child(Side::After)]
     }
 
@@ -297,7 +297,7 @@ impl Ends {
 
     /// Gives the item at `to` the link and the position of the entry at `from`. O(log entries).
     #[cfg(feature = "alloc")]
-    pub(super) fn move_entry<T: Linked>(&mut self, items: &mut [T], from: u32, to: u32) {
+    pub(crate) fn move_entry<T: Linked>(&mut self, items: &mut [T], from: u32, to: u32) {
         let moved = *link_of(items, from);
         relink(items, to, |link| *link = moved);
         self.insert_after(items, Some(from), to);

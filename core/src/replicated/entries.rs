@@ -1,9 +1,9 @@
 //! Reads the entries of all data types in a range of dots, for messages and for the log.
 
-#[cfg(feature = "alloc")]
-use super::map::Walk;
 use super::{Cursor, Product, Replica};
 use crate::causality::{Entry, Range};
+#[cfg(feature = "alloc")]
+use crate::keyspace::map::Walk;
 
 /// The entries of a range in ascending order. It is not an iterator, because an entry can borrow its text from it.
 pub(crate) struct Entries<'a, S: Product> {

@@ -5,19 +5,18 @@
 //! needs neither. The laws that every type must satisfy are tested in `core/tests/it/laws/mod.rs`.
 
 mod archive;
-mod chain;
+pub(crate) mod chain;
 mod change;
 mod counter;
 mod entries;
 pub(crate) mod entry_id;
-pub(crate) mod keyspace;
-mod map;
+pub(crate) mod map;
 mod membership;
 mod product;
 #[cfg(feature = "alloc")]
 pub(crate) mod raw;
 mod replica;
-mod reserved;
+pub(crate) mod reserved;
 mod seen;
 mod set;
 mod staged;
@@ -33,16 +32,9 @@ pub use chain::{Ends, Link, Linked};
 pub use change::Change;
 pub use counter::{Counter, Sign};
 #[cfg(feature = "alloc")]
-pub use keyspace::name_set::NameSet;
-pub use keyspace::typed_entry::Kind;
-#[cfg(feature = "alloc")]
-pub(crate) use map::NO_DEADLINE;
-pub(crate) use map::{Anchor, DotSet, Headroom, Holes, Known, Purge, Space, Stage};
-#[cfg(feature = "alloc")]
-pub(crate) use map::{Edit, EntryCursor, Location, OpenKey, Order, Position, Record, Upkeep};
+pub(crate) use map::{Edit, EntryCursor, Location, Position};
 pub use map::{Fill, GcWatermark, LwwMap, Needs, StoreBudget, StoreCharges, StoreFill};
-#[cfg(feature = "alloc")]
-pub use map::{Occupant, PREFETCH_KEYS_MAX};
+pub(crate) use map::{Headroom, Known, Space};
 pub use membership::{Membership, Status, evicted_incarnation, eviction_number};
 pub use product::Product;
 pub use replica::{Accepted, Outcome, Replica};

@@ -12,10 +12,10 @@ use alloc::vec::Vec;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use super::keyspace::typed_entry::{
+use crate::id::{Value, begin_hash, continue_hash, hash_bytes};
+use crate::keyspace::typed_entry::{
     BASE64_PREFIX, GenerationId, HEAD_PREFIX, HEADER_BYTES, STAMP_DIGITS, WRITER_DIGITS, put_digits,
 };
-use crate::id::{Value, begin_hash, continue_hash, hash_bytes};
 use crate::replicated::entry_id::EntryId;
 use crate::replicated::reserved::{TtlPrefix, has_mark, plain, start_of};
 

@@ -37,7 +37,7 @@ pub(crate) fn is_reserved(value: Value<'_>) -> bool {
 
 /// [`is_reserved`] for the bytes of a string.
 #[inline]
-pub(super) fn has_mark(bytes: &[u8]) -> bool {
+pub(crate) fn has_mark(bytes: &[u8]) -> bool {
     bytes.starts_with(MARK.as_bytes())
 }
 

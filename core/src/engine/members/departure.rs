@@ -145,7 +145,7 @@ impl<S: Product> Engine<S> {
     }
 
     #[inline]
-    pub(in crate::engine) fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         self.departure.step != Step::Staying
     }
 
@@ -160,7 +160,7 @@ impl<S: Product> Engine<S> {
 
     /// If this node is leaving, advances to the next phase when possible. O(nodes · rows).
     #[inline]
-    pub(in crate::engine) fn advance_departure(&mut self, now: Instant) {
+    pub(crate) fn advance_departure(&mut self, now: Instant) {
         if S::MEMBERS_CHANGE && self.departure.step != Step::Staying {
             self.step_departure(now);
         }

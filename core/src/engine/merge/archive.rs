@@ -1,4 +1,4 @@
-//! What archives add to merging. Only version 0.1.1 created them; see `reclaim/archive.rs`.
+//! What archives add to merging. Only version 0.1.1 created them; see `engine/archive.rs`.
 
 use super::Chunk;
 use crate::causality::{Entry, RowId};

@@ -1,8 +1,8 @@
 //! Reads the entry in a slot, and hashes keys for the index.
 
-use super::LwwMap;
 use super::slot::Stored;
-use crate::causality::{Dot, RowId};
+use super::{Decoded, LwwMap};
+use crate::causality::{Dot, Entry, RowId};
 use crate::id::Value;
 #[cfg(feature = "alloc")]
 use crate::replicated::raw::Raw;
@@ -121,5 +121,11 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     pub(crate) fn secret_hash_bytes(&self, key: &[u8]) -> u64 {
         crate::id::index_hash_bytes(self.key, key)
+    }
+
+    /// Whether the map stores exactly this key, value and timestamp, under any dot.
+    pub(crate) fn holds(&self, entry: &Entry<'_>) -> bool {
+        let Some(Decoded { key, value, stamp_us }) = Decoded::of(entry) else { return false };
+        self.find(key).and_then(|at| self.slot(at)) == Some((key, value, stamp_us))
     }
 }

@@ -4,8 +4,8 @@
 
 use super::LwwMap;
 use crate::id::Value;
+use crate::keyspace::typed_entry::HEAD_PREFIX;
 use crate::replicated::entry_id::EntryId;
-use crate::replicated::keyspace::typed_entry::HEAD_PREFIX;
 use crate::storage::Storage;
 
 /// What the indexes have for a key.
@@ -16,7 +16,7 @@ pub(crate) struct Location {
     /// The slot of the key or of its tombstone.
     pub(crate) root: Option<u32>,
     /// The first generation that is listed by key.
-    pub(super) listed: Option<u32>,
+    pub(crate) listed: Option<u32>,
     /// The location is valid while the indexes have this version.
     version: u64,
 }
@@ -24,12 +24,12 @@ pub(crate) struct Location {
 /// Where one entry of a key is stored, or would be.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
-    pub(super) generation: Option<u32>,
+    pub(crate) generation: Option<u32>,
     /// The number of the stored entry, and the offset of a packed one in its page.
-    pub(super) at: Option<u32>,
-    pub(super) offset: u32,
+    pub(crate) at: Option<u32>,
+    pub(crate) offset: u32,
     /// The position is valid while the pages have this version.
-    pub(super) version: u64,
+    pub(crate) version: u64,
 }
 
 /// The result of looking up an entry. After a change of the map it needs [`LwwMap::refresh`].
@@ -52,7 +52,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Searches the indexes for a key with this [hash](LwwMap::secret_hash).
     #[inline(always)]
-    pub(super) fn location(&self, key: Value<'_>, hash: u64) -> Location {
+    pub(crate) fn location(&self, key: Value<'_>, hash: u64) -> Location {
         let (listed, version) = match (self.keyspace_reader(), key) {
             (Some(reader), Value::Text(key)) => {
                 (reader.first_listed(key.as_bytes(), hash), reader.packed.index_version)

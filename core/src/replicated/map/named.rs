@@ -4,9 +4,9 @@
 //! the lower half from the writing node or the element. Fixed storage has no index and scans its few slots.
 
 use super::LwwMap;
-use super::keyspace::stage::Stage;
 use crate::causality::Causality;
 use crate::id::Value;
+use crate::keyspace::map::Stage;
 use crate::replicated::chain::{Ends, Link};
 use crate::replicated::reserved::{Named, ReservedKey, counterpart, writer_node};
 use crate::storage::{Buf, Storage};
@@ -14,7 +14,7 @@ use crate::storage::{Buf, Storage};
 const LOWER_HALF: u64 = u32::MAX as u64;
 
 #[derive(Clone)]
-pub(super) struct NameIndex<S: Storage> {
+pub(crate) struct NameIndex<S: Storage> {
     /// Indexed by slot. `seq` is the hash.
     links: S::PerKey<Link>,
     tree: Ends,
@@ -49,7 +49,7 @@ impl<S: Storage> NameIndex<S> {
 
     /// A key with a value has moved to a lower slot.
     #[cfg(feature = "alloc")]
-    pub(super) fn move_slot(&mut self, key: Value<'_>, from: u32, to: u32) {
+    pub(crate) fn move_slot(&mut self, key: Value<'_>, from: u32, to: u32) {
         if matches!(ReservedKey::of(key), Some(ReservedKey::Counter { .. } | ReservedKey::Element { .. })) {
             self.tree.move_entry(&mut self.links, from, to);
         }

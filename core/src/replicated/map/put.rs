@@ -11,8 +11,8 @@ use super::slot::text_len;
 use super::{Decoded, LwwMap, Needs, Usage};
 use crate::causality::{Causality, Dot};
 use crate::id::Value;
+use crate::keyspace::typed_entry::GenerationId;
 use crate::replicated::entry_id::EntryId;
-use crate::replicated::keyspace::typed_entry::GenerationId;
 use crate::replicated::raw::Raw;
 use crate::replicated::{Merged, Refused, Waiting};
 use crate::storage::Storage;
@@ -29,7 +29,7 @@ pub(crate) struct Edit<'a> {
 
 impl<'a> Edit<'a> {
     #[inline(always)]
-    pub(super) fn decoded(&self) -> Decoded<'a, Raw<'a>> {
+    pub(crate) fn decoded(&self) -> Decoded<'a, Raw<'a>> {
         Decoded { key: self.id.key, value: self.value, stamp_us: self.stamp_us }
     }
 }

@@ -23,25 +23,25 @@ pub(crate) enum Stored<H> {
 /// A slot's links in a [`SlotQueue`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
-    pub(super) before: u32,
-    pub(super) after: u32,
+    pub(crate) before: u32,
+    pub(crate) after: u32,
     /// For a tombstone, the era in which it was stored. See `LwwMap::forget`.
-    pub(super) era: u32,
+    pub(crate) era: u32,
 }
 
 /// Set in the number of a packed entry, and in that of no slot.
 #[cfg(feature = "alloc")]
-pub(super) const PACKED: u32 = 1 << 31;
+pub(crate) const PACKED: u32 = 1 << 31;
 
 /// The null link.
 pub(super) const NONE: u32 = u32::MAX;
 
 /// A doubly linked FIFO queue of tombstones or of free slots.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SlotQueue {
-    pub(super) first: u32,
-    pub(super) last: u32,
-    pub(super) len: u32,
+pub(crate) struct SlotQueue {
+    pub(crate) first: u32,
+    pub(crate) last: u32,
+    pub(crate) len: u32,
 }
 
 impl SlotQueue {
@@ -49,10 +49,10 @@ impl SlotQueue {
 }
 
 impl<H> Stored<H> {
-    pub(super) const NOTHING: Self = Self::Nothing(Place { before: NONE, after: NONE, era: 0 });
+    pub(crate) const NOTHING: Self = Self::Nothing(Place { before: NONE, after: NONE, era: 0 });
 
     /// The value; `None` for a tombstone or free slot, and for a binary value, which has to be encoded.
-    pub(super) fn get<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> Option<Value<'a>> {
+    pub(crate) fn get<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> Option<Value<'a>> {
         match self {
             Self::Int(int) => Some(Value::Int(*int)),
             Self::Text(handle) => Some(Value::Text(texts.get(handle))),
@@ -64,7 +64,7 @@ impl<H> Stored<H> {
 
     #[cfg(feature = "alloc")]
     #[inline]
-    pub(super) fn raw<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> Option<Raw<'a>> {
+    pub(crate) fn raw<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> Option<Raw<'a>> {
         match self {
             Self::Int(int) => Some(Raw::Int(*int)),
             Self::Text(handle) => Some(Raw::Text(texts.bytes(handle))),
@@ -75,7 +75,7 @@ impl<H> Stored<H> {
 
     /// The bytes that the string is charged.
     #[inline(always)]
-    pub(super) fn size(&self, texts: &impl Texts<Handle = H>) -> usize {
+    pub(crate) fn size(&self, texts: &impl Texts<Handle = H>) -> usize {
         match self {
             #[cfg(feature = "alloc")]
             Self::Binary(_, size) => *size as usize,
@@ -85,7 +85,7 @@ impl<H> Stored<H> {
 
     /// The bytes of a string; empty for anything else. Cheaper than [`Stored::get`], which validates them.
     #[inline]
-    pub(super) fn bytes<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> &'a [u8] {
+    pub(crate) fn bytes<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> &'a [u8] {
         match self {
             Self::Text(handle) => texts.bytes(handle),
             #[cfg(feature = "alloc")]
@@ -106,7 +106,7 @@ impl<H> Stored<H> {
         }
     }
 
-    pub(super) fn is(&self, value: Value<'_>, texts: &impl Texts<Handle = H>) -> bool {
+    pub(crate) fn is(&self, value: Value<'_>, texts: &impl Texts<Handle = H>) -> bool {
         match (self, value) {
             (Self::Int(int), Value::Int(other)) => *int == other,
             (Self::Text(handle), Value::Text(text)) => texts.is(handle, text),
@@ -114,7 +114,7 @@ impl<H> Stored<H> {
         }
     }
 
-    pub(super) fn handle_mut(&mut self) -> Option<&mut H> {
+    pub(crate) fn handle_mut(&mut self) -> Option<&mut H> {
         match self {
             Self::Int(_) | Self::Nothing(_) => None,
             Self::Text(handle) => Some(handle),
@@ -150,7 +150,7 @@ pub(super) fn text_len(value: Option<Value<'_>>) -> usize {
 }
 
 /// Encodes the owner of a string: the key or the value of a slot.
-pub(super) fn owner(slot: u32, is_value: bool) -> u32 {
+pub(crate) fn owner(slot: u32, is_value: bool) -> u32 {
     slot << 1 | u32::from(is_value)
 }
 
@@ -166,28 +166,28 @@ pub(super) fn value_owner(slot: u32) -> u32 {
 
 #[derive(Clone)]
 pub(crate) struct Slot<H> {
-    pub(super) key: Stored<H>,
-    pub(super) value: Stored<H>,
-    pub(super) stamp_us: u64,
+    pub(crate) key: Stored<H>,
+    pub(crate) value: Stored<H>,
+    pub(crate) stamp_us: u64,
     /// `link.note` is the row of the entry's dot.
-    pub(super) link: Link,
+    pub(crate) link: Link,
 }
 
 impl<H> Slot<H> {
-    pub(super) fn row(&self) -> RowId {
+    pub(crate) fn row(&self) -> RowId {
         RowId(self.link.note)
     }
 
-    pub(super) fn is_tombstone(&self) -> bool {
+    pub(crate) fn is_tombstone(&self) -> bool {
         matches!(self.value, Stored::Nothing(_))
     }
 
-    pub(super) fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         matches!(self.key, Stored::Nothing(_))
     }
 
     /// The slot's queue links, if it is a tombstone or free.
-    pub(super) fn place_mut(&mut self) -> Option<&mut Place> {
+    pub(crate) fn place_mut(&mut self) -> Option<&mut Place> {
         let Self { key, value, .. } = self;
         key.place_mut().or_else(|| value.place_mut())
     }
@@ -219,7 +219,7 @@ pub(super) fn hashes<H>(slots: &[Slot<H>], texts: &impl Texts<Handle = H>, secre
 
 impl SlotQueue {
     /// Appends a tombstone or free slot.
-    pub(super) fn add<H>(&mut self, slots: &mut [Slot<H>], at: u32, era: u32) {
+    pub(crate) fn add<H>(&mut self, slots: &mut [Slot<H>], at: u32, era: u32) {
         self.insert_after(slots, self.last, at, era);
     }
 
@@ -242,7 +242,7 @@ impl SlotQueue {
 
     /// Links the neighbours of a queued slot to its new number.
     #[cfg(feature = "alloc")]
-    pub(super) fn note_moved<H>(&mut self, slots: &mut [Slot<H>], at: u32) {
+    pub(crate) fn note_moved<H>(&mut self, slots: &mut [Slot<H>], at: u32) {
         let Some(Place { before, after, .. }) = slots[at as usize].place_mut().copied() else { return };
 
         match slots.get_mut(before as usize).and_then(Slot::place_mut) {
@@ -256,7 +256,7 @@ impl SlotQueue {
     }
 
     /// Removes a slot from the queue.
-    pub(super) fn take<H>(&mut self, slots: &mut [Slot<H>], at: u32) {
+    pub(crate) fn take<H>(&mut self, slots: &mut [Slot<H>], at: u32) {
         let Some(Place { before, after, .. }) = slots.get_mut(at as usize).and_then(Slot::place_mut).copied() else {
             return;
         };

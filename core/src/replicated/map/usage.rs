@@ -1,8 +1,8 @@
 //! What entries are charged against the capacities and the budget.
 #![cfg_attr(not(feature = "alloc"), allow(dead_code, reason = "only the heap packs entries"))]
 
-use super::keyspace::stage::Stage;
-use crate::replicated::keyspace::typed_entry::HEADER_BYTES;
+use crate::keyspace::map::Stage;
+use crate::keyspace::typed_entry::HEADER_BYTES;
 
 /// What [`Measure::Packed`] charges a head or a part besides its name and value: its record and its dot.
 const RECORD_BYTES: usize = 22;
@@ -14,10 +14,10 @@ const FREE_KEY_BYTES: usize = 128;
 /// A number of entries, and the bytes of their strings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    pub(super) entries: usize,
+    pub(crate) entries: usize,
     /// The share of `bytes` that is in keys.
-    pub(super) key_bytes: usize,
-    pub(super) bytes: usize,
+    pub(crate) key_bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl Usage {
@@ -39,7 +39,7 @@ impl Usage {
     }
 
     #[inline]
-    pub(super) const fn minus(self, other: Self) -> Self {
+    pub(crate) const fn minus(self, other: Self) -> Self {
         Self {
             entries: self.entries.saturating_sub(other.entries),
             key_bytes: self.key_bytes.saturating_sub(other.key_bytes),
@@ -60,7 +60,7 @@ pub(crate) enum Measure {
 impl Measure {
     /// The charge of a generation without its entries.
     #[inline]
-    pub(super) const fn generation(self, key_len: usize) -> Usage {
+    pub(crate) const fn generation(self, key_len: usize) -> Usage {
         match self {
             Self::TextForm => Usage::NONE,
             Self::Packed => Usage::entry(key_len, 0),
@@ -69,7 +69,7 @@ impl Measure {
 
     /// The charge of a head or a part.
     #[inline]
-    pub(super) fn part(self, key_len: usize, name_len: usize, value_bytes: usize) -> Usage {
+    pub(crate) fn part(self, key_len: usize, name_len: usize, value_bytes: usize) -> Usage {
         let bytes = name_len + value_bytes;
         let overhead = RECORD_BYTES + (bytes / 16).min(PAGE_BYTES) + key_len.saturating_sub(FREE_KEY_BYTES);
         match self {
@@ -90,24 +90,24 @@ impl Measure {
 
 /// Sums over the packed entries.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PackedTotals {
-    pub(super) used: Usage,
+pub(crate) struct PackedTotals {
+    pub(crate) used: Usage,
     /// The share of `used` that is visible, and the share of tombstones.
-    pub(super) live: Usage,
-    pub(super) buried: Usage,
+    pub(crate) live: Usage,
+    pub(crate) buried: Usage,
     /// The number of entries, and how many of them are tombstones.
-    pub(super) entries: usize,
-    pub(super) tombstones: usize,
+    pub(crate) entries: usize,
+    pub(crate) tombstones: usize,
     /// The heads and increments of fields that have a value.
-    pub(super) field_parts: usize,
+    pub(crate) field_parts: usize,
     /// The terms of the visible entries in the fingerprint.
-    pub(super) term: u64,
+    pub(crate) term: u64,
     /// The number of entries in each stage.
-    pub(super) queued: [usize; Stage::ALL.len()],
+    pub(crate) queued: [usize; Stage::ALL.len()],
 }
 
 impl PackedTotals {
-    pub(super) const NONE: Self = Self {
+    pub(crate) const NONE: Self = Self {
         used: Usage::NONE,
         live: Usage::NONE,
         buried: Usage::NONE,

@@ -1,0 +1,45 @@
+//! Whether a member has the keyspace, and what only the keyspace can report.
+
+use crate::client::Application;
+use crate::id::Value;
+use crate::keyspace::engine::{DeletionStats, FEATURE_LEVEL_MAX};
+use crate::node::Member;
+use crate::time::Instant;
+
+/// # The keyspace
+impl<S: Application> Member<S> {
+    /// 2 with the keyspace, and 0 with the plain map. See [`Options::feature_level`](crate::Options::feature_level).
+    #[must_use]
+    pub fn feature_level(&self) -> u8 {
+        if self.engine.uses_keyspace() { FEATURE_LEVEL_MAX } else { 0 }
+    }
+
+    /// The milliseconds until a key expires. `None` if the key does not exist or has no TTL, and with the plain map.
+    #[must_use]
+    pub fn remaining_ms(&self, now: Instant, key: Value<'_>) -> Option<u64> {
+        self.engine.remaining_ms(key, now)
+    }
+
+    #[doc(hidden)]
+    /// Whether this node has just resumed from a suspension, and has not yet caught up with its peers. Keys that appear
+    /// to have expired may have been renewed, so a driver should postpone requests. This lasts at most 2 s.
+    #[must_use]
+    pub fn awaits_renewals(&self) -> bool {
+        self.engine.awaits_renewals()
+    }
+
+    #[doc(hidden)]
+    /// Replaces the memory limit for holes, so that a small simulation can reach it. Needs the keyspace.
+    #[cfg(all(feature = "ablation", feature = "alloc"))]
+    pub fn limit_holes(&mut self, max_bytes: usize) {
+        if let Some(holes) = self.engine.replica.store.map.keyspace_holes_mut() {
+            holes.set_max_bytes(max_bytes);
+        }
+    }
+
+    /// Counters of expiry, eviction and resynchronization. All are 0 with the plain map.
+    #[must_use]
+    pub fn deletion_stats(&self) -> DeletionStats {
+        self.engine.deletion_stats()
+    }
+}

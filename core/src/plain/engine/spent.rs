@@ -1,0 +1,92 @@
+//! Deletes the spent parts of named counters and their offsets, which the plain map cannot hide and free.
+//!
+//! A part may be deleted only once nobody can add to it, because an addition would outlive the deletion and bring back
+//! the whole count. Its writer knows that at once, because it never continues a part that has an offset. The last
+//! addition of an ended epoch, however, may be on any member. Such a part waits until the members have confirmed the
+//! current view: this node then has all that they had from the epochs before it.
+
+use crate::engine::Engine;
+use crate::engine::named::EntryCopy;
+use crate::id::Value;
+use crate::replicated::{Product, ReservedKey, counterpart, writer_node};
+use crate::time::Instant;
+
+/// Maximum number of offsets that one call deletes.
+const BATCH_SIZE: usize = 4_096;
+
+/// What remains to do after [`Engine::delete_spent_parts`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Remains {
+    Nothing,
+    /// Parts that wait for the members or the disk.
+    Waiting,
+    /// More than one batch.
+    More,
+}
+
+impl<S: Product> Engine<S> {
+    /// Deletes the spent parts for which this node is responsible, and the offsets that have no part. O(keys) if the map
+    /// has offsets.
+    pub(super) fn delete_spent_parts(&mut self, now: Instant) -> Remains {
+        if !self.replica.store.map.has_offsets() {
+            return Remains::Nothing;
+        }
+        let is_view_confirmed = self.is_view_confirmed();
+
+        let mut remains = Remains::Nothing;
+        let mut deleted = 0;
+        for at in 0..self.replica.store.map.slots() {
+            let Some(offset) = self.obsolete_offset(at) else { continue };
+            let map = &self.replica.store.map;
+            let part = map.counterpart(at);
+            if !is_view_confirmed && !part.is_some_and(|part| self.is_in_own_row(part)) {
+                remains = Remains::Waiting;
+                continue;
+            }
+            if deleted == BATCH_SIZE {
+                return Remains::More;
+            }
+
+            // The part goes first, because it would count again without its offset.
+            let part = part.and_then(|part| EntryCopy::of(map.slot(part)?));
+            for seen in part.iter().chain([&offset]) {
+                let Ok(_) = self.delete_seen(seen, now) else { return Remains::Waiting };
+            }
+            deleted += 1;
+        }
+
+        // A staged deletion can be rolled back.
+        if deleted > 0 && self.replica.is_staging() { Remains::Waiting } else { remains }
+    }
+
+    /// Whether this node has everything that the members had when the current view began.
+    fn is_view_confirmed(&mut self) -> bool {
+        self.set_tombstone_era();
+        self.gossip.done_era(self.replica.sum().short()) >= self.gossip.first_era_of_view()
+    }
+
+    /// The offset in a slot, if this node is responsible for it, and its part has no later addition.
+    fn obsolete_offset(&self, at: u32) -> Option<EntryCopy> {
+        let slot @ (key, _, offset_us) = self.replica.store.map.slot(at)?;
+        let ReservedKey::CounterOffset { writer, .. } = ReservedKey::of(key)? else { return None };
+        let is_undeleted = self.replica.latest_with_staged(key).is_some_and(|(value, _)| value.is_some());
+        if !is_undeleted || !self.is_responsible_for(writer_node(writer)) {
+            return None;
+        }
+
+        let part = counterpart(key)?;
+        let part = Value::Text(&part);
+        let is_later = |(value, stamp_us): (Option<Value<'_>>, u64)| value.is_some() && stamp_us > offset_us;
+        let has_later_addition = self.replica.latest_with_staged(part).is_some_and(is_later);
+        if has_later_addition { None } else { EntryCopy::of(slot) }
+    }
+
+    /// Each member deletes its own parts, and the first member those of former members.
+    fn is_responsible_for(&self, writer: &str) -> bool {
+        let members = &self.replica.causality.members;
+        match members.find(writer).filter(|node| members.ranks().contains(*node)) {
+            Some(node) => node == members.me(),
+            None => members.ranks().rank(members.me()) == Some(0),
+        }
+    }
+}
