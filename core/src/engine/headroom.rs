@@ -28,7 +28,7 @@ impl<S: Product> Engine<S> {
     /// Merges a peer's entry for which a capacity was `full`, if the store can grow, and reports the outcome.
     #[cold]
     #[inline(never)]
-    pub(super) fn grow_and_merge<'m, L: Lists<'m>>(
+    pub(crate) fn grow_and_merge<'m, L: Lists<'m>>(
         &mut self,
         reading: &mut Reading<'_, 'm, L>,
         full: Bound,
@@ -71,7 +71,7 @@ impl<S: Product> Engine<S> {
     /// available.
     #[cold]
     pub(crate) fn try_grow_store(&mut self, full: Bound) -> bool {
-        if self.allows_headroom.is_none() {
+        if !self.allows_headroom.is_on() {
             return false;
         }
 

@@ -17,7 +17,7 @@ impl<S: Storage> Gossip<S> {
         );
 
         // A disabled rule may be the one that arms a timer.
-        if self.is_out_of_time || !self.shared.rules.keeps_all() {
+        if self.is_out_of_time || !self.shared.rules.follows_all() {
             return;
         }
 

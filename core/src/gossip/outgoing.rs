@@ -451,7 +451,7 @@ impl<S: Product> Gossip<S> {
         {
             let goal = Goal { row, seq, ord: ended.ord };
             // On a reliable transport, a second request must not get the same part again while it is in flight.
-            let closes_window = (has_ordinal || self.shared.fast_transfers.is_some()) && ended.is_truncated();
+            let closes_window = (has_ordinal || self.shared.fast_transfers.is_on()) && ended.is_truncated();
             self.shared.peers.record_entries_sent(to, goal, bytes, messages, closes_window, now);
         }
         self.shared.peers.record_burst(to, messages, now);

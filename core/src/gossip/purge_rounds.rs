@@ -26,18 +26,18 @@ impl<S: Storage> Gossip<S> {
         self.shared.gc.as_deref().map_or(0, TombstoneGc::first_era)
     }
 
-    /// The latest era whose tombstones can be purged. Once the cluster has converged, those of all eras can. `sum` is
+    /// The latest era whose tombstones every member stores. Once the cluster has converged, that is any era. `sum` is
     /// this node's short digest.
-    pub fn done_era(&mut self, sum: u64) -> u32 {
+    pub fn confirmed_era(&mut self, sum: u64) -> u32 {
         const ALL_ERAS: u32 = u32::MAX;
 
         self.shared.refresh(sum);
         let Some(gc) = self.shared.gc.as_deref() else { return ALL_ERAS };
-        if self.shared.is_settled() || !self.keeps(Rule::Cut) {
+        if self.shared.is_settled() || !self.follows(Rule::Cut) {
             return ALL_ERAS;
         }
 
-        let rounds = if self.keeps(Rule::SecondRound) { 2 } else { 1 };
+        let rounds = if self.follows(Rule::SecondRound) { 2 } else { 1 };
         gc.purgeable_era(rounds)
     }
 
@@ -47,7 +47,7 @@ impl<S: Storage> Gossip<S> {
     pub fn is_past(&self, node: NodeIndex, epoch: u64) -> bool {
         let is_me = node == self.shared.me();
         let present = if is_me { self.shared.own.epoch() } else { self.shared.epoch(node).unwrap_or(0) };
-        self.keeps(Rule::PastLives) && epoch < present
+        self.follows(Rule::PastLives) && epoch < present
     }
 
     /// Whether the current process of some peer is known to have all dots of a row up to `dot`, and can therefore close
@@ -101,6 +101,6 @@ impl<S: Product> Gossip<S> {
                 gc.join(me, from, round, reached);
             }
         }
-        covers && self.keeps(Rule::FloorsJoin)
+        covers && self.follows(Rule::FloorsJoin)
     }
 }

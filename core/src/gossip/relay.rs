@@ -263,8 +263,8 @@ impl<S: Storage> Relay<S> {
         self.rules.switch_off(rule);
     }
 
-    fn keeps(&self, rule: Rule) -> bool {
-        self.rules.keeps(rule)
+    fn follows(&self, rule: Rule) -> bool {
+        self.rules.follows(rule)
     }
 
     /// All other members.
@@ -464,14 +464,14 @@ impl<S: Storage> Policy<S> for Relay<S> {
     }
 
     fn handle_received(&mut self, shared: &mut Shared<S>, observed: Observed, rows: &Rows<S>, now: Instant) {
-        if !self.keeps(Rule::Asking) {
+        if !self.follows(Rule::Asking) {
             self.pull_at = NEVER;
         }
         if observed.contents.advances_transfer() {
             shared.record_transfer_from(observed.from, now);
         }
         if observed.is_newest {
-            let refuses = observed.sender.refuses && self.keeps(Rule::FitRelay);
+            let refuses = observed.sender.refuses && self.follows(Rule::FitRelay);
             self.delivery_mut(observed.from).refuses = refuses;
         }
 

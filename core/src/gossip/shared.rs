@@ -14,7 +14,7 @@ use crate::id::{Members, NodeIndex, Ranks, mix2};
 use crate::plain::rounds::TombstoneGc;
 use crate::rare::{Rare, reached};
 use crate::replicated::Lane;
-use crate::storage::{Limits, Part as _, Storage};
+use crate::storage::{HeapFlag, Limits, Part as _, Storage};
 use crate::time::Instant;
 
 /// After a peer was asked for a bulk transfer, or has sent a part of it, no other peer is asked for this long. A slow link
@@ -60,8 +60,8 @@ pub(super) struct Shared<S: Storage> {
     interval_ms: Option<u32>,
     /// Whether the interval adapts to the network when none is configured. Only strategy `relay` measures the network.
     pub(super) adaptive_interval: bool,
-    /// Present if a bulk transfer continues as soon as the previous part is acknowledged.
-    pub(super) fast_transfers: Option<S::Chosen<()>>,
+    /// Whether a bulk transfer continues as soon as the previous part is acknowledged.
+    pub(super) fast_transfers: HeapFlag<S>,
     me: NodeIndex,
     pub(super) rng: XorShiftRng,
 }
@@ -87,7 +87,7 @@ impl<S: Storage> Shared<S> {
             fanout: Fanout::uninit(node_capacity),
             interval_ms: None,
             adaptive_interval: false,
-            fast_transfers: None,
+            fast_transfers: HeapFlag::OFF,
             me,
             rng,
         }
@@ -142,18 +142,18 @@ impl<S: Storage> Shared<S> {
     /// The hash of the current view.
     #[must_use]
     pub(super) fn view_name(&self) -> u64 {
-        if self.rules.keeps(Rule::Views) { self.view.name() } else { 1 }
+        if self.rules.follows(Rule::Views) { self.view.name() } else { 1 }
     }
 
     /// Whether a rule is enabled.
     #[must_use]
-    pub(super) fn keeps(&self, rule: Rule) -> bool {
-        self.rules.keeps(rule)
+    pub(super) fn follows(&self, rule: Rule) -> bool {
+        self.rules.follows(rule)
     }
 
     /// Whether transfers are limited by a window and come from one peer at a time. Only simulations disable this.
     pub(super) fn has_flow_control(&self) -> bool {
-        self.keeps(Rule::Window)
+        self.follows(Rule::Window)
     }
 
     /// The only peer that may be asked for data, while it is sending a bulk transfer.

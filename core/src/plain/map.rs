@@ -59,23 +59,24 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Like [`LwwMap::begin_era`]. If that ends an era, the tombstones that are in the frontier now belong to it, even
-    /// if they were assigned to a later one. Those behind a gap get at least `gap_era`. O(tombstones of those eras).
+    /// if they were assigned to a later one. Those behind a gap get at least `min_era_behind_gap`.
+    /// O(tombstones of those eras).
     #[inline]
-    pub(crate) fn advance_era(&mut self, era: u32, gap_era: u32, rows: &Rows<S>) {
+    pub(crate) fn advance_era(&mut self, era: u32, min_era_behind_gap: u32, rows: &Rows<S>) {
         let ended = core::mem::replace(&mut self.era, era);
         if era > ended {
-            self.close_era(ended, gap_era, rows);
+            self.close_era(ended, min_era_behind_gap, rows);
         }
     }
 
-    fn close_era(&mut self, ended: u32, gap_era: u32, rows: &Rows<S>) {
+    fn close_era(&mut self, ended: u32, min_era_behind_gap: u32, rows: &Rows<S>) {
         let mut next = self.tombstones.last;
 
         while let Some((dot, place)) = self.queued_tombstone(next).filter(|(_, place)| place.era >= ended) {
             let at = next;
             next = place.before;
 
-            let era = if rows.is_beyond_frontier(dot) { place.era.max(gap_era) } else { ended };
+            let era = if rows.is_beyond_frontier(dot) { place.era.max(min_era_behind_gap) } else { ended };
             if era > ended {
                 // At the end of the queue, the tombstone delays no other, and the next call finds it again.
                 self.tombstones.take(&mut self.slots, at);

@@ -211,7 +211,7 @@ impl<S: Product> Engine<S> {
 
     /// Ends the handover that began at `since`, once enough remaining members store this node's data.
     fn announce_departure_if_handed_over(&mut self, since: Instant, now: Instant) {
-        if self.gossip.keeps(Rule::HandOver) {
+        if self.gossip.follows(Rule::HandOver) {
             let is_handed_over = self.query_holders(since, Eligible::RemainingPeers, now);
             if !is_handed_over {
                 return;

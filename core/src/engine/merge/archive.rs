@@ -73,7 +73,7 @@ impl<S: Product> Engine<S> {
 
     /// Whether an archive's entry is already stored under another dot, and needs no event.
     #[inline(always)]
-    pub(super) fn only_moves_to_archive<'m, L: Lists<'m>>(
+    pub(crate) fn only_moves_to_archive<'m, L: Lists<'m>>(
         &self,
         reading: &Reading<'_, 'm, L>,
         entry: &Entry<'_>,

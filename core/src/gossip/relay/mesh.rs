@@ -47,7 +47,7 @@ impl<S: Storage> Relay<S> {
     /// count messages, and would pay for the polls in every partition.
     #[inline(always)]
     pub(super) fn has_mesh(&self, shared: &Shared<S>) -> bool {
-        self.mesh.is_some() && (shared.adaptive_interval || shared.fast_transfers.is_some())
+        self.mesh.is_some() && (shared.adaptive_interval || shared.fast_transfers.is_on())
     }
 
     /// Whether a message is an alert that this node handles as such.

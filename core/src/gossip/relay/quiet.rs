@@ -15,7 +15,7 @@ impl<S: Storage> Relay<S> {
     /// Leaves the stable state after a change, because the members may no longer agree.
     pub(super) fn clear_stable(&mut self, now: Instant) {
         self.quiet.ask_pause_us = 4 * self.ack_timeout_us();
-        if !self.keeps(Rule::StableWord) {
+        if !self.follows(Rule::StableWord) {
             return;
         }
 
@@ -32,7 +32,7 @@ impl<S: Storage> Relay<S> {
     /// node itself knows that all members agree.
     pub(super) fn handle_stable(&mut self, shared: &Shared<S>, observed: &Observed) {
         let is_announced = observed.from == self.relay && observed.control.is_some_and(|control| control.stable);
-        let all_agree = shared.is_settled() || !self.keeps(Rule::StableByAll);
+        let all_agree = shared.is_settled() || !self.follows(Rule::StableByAll);
         if is_announced && observed.comparison.same_state() && all_agree && !self.quiet.stable {
             self.quiet.stable = true;
             self.quiet.notify = true;
@@ -43,7 +43,7 @@ impl<S: Storage> Relay<S> {
     pub(super) fn poll_quiescence(&mut self, shared: &mut Shared<S>, now: Instant) {
         // Only with the rule switched off does a root disregard its suspects.
         let is_busy = self.flush.at != NEVER || self.flush.dirty;
-        if !self.keeps(Rule::StableByAll) && self.is_root() && !self.quiet.stable && !is_busy {
+        if !self.follows(Rule::StableByAll) && self.is_root() && !self.quiet.stable && !is_busy {
             let is_stable = self.peers().all(|peer| self.delivery(peer).suspected || shared.agreement.contains(peer));
             self.quiet.stable = is_stable;
             self.quiet.notify = is_stable;
@@ -53,7 +53,7 @@ impl<S: Storage> Relay<S> {
             self.quiet.stable = true;
             self.quiet.notify = true;
             self.pull_at = NEVER;
-        } else if self.quiet.stable && !shared.is_settled() && self.keeps(Rule::StableByAll) {
+        } else if self.quiet.stable && !shared.is_settled() && self.follows(Rule::StableByAll) {
             // Some member has since reported a different digest or view.
             self.clear_stable(now);
         }

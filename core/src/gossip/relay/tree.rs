@@ -61,7 +61,7 @@ impl<S: Storage> Relay<S> {
     /// Switches to the best relay, after a rotation or as a failover.
     pub(super) fn choose_relay(&mut self, shared: &mut Shared<S>, now: Instant) {
         let rotation = core::mem::replace(&mut self.rotation, Rotation::None);
-        let relay = self.best_relay(shared.refuses(now) && self.keeps(Rule::FitRelay));
+        let relay = self.best_relay(shared.refuses(now) && self.follows(Rule::FitRelay));
         if relay == self.relay {
             return;
         }
@@ -80,7 +80,7 @@ impl<S: Storage> Relay<S> {
 
         // A new root that has missed the last flush does not know what that flush has sent to the peers.
         let has_missed_flush = rotation == Rotation::MissedLastFlush && self.is_root();
-        if previous != self.me && !has_missed_flush && self.keeps(Rule::TakeOver) {
+        if previous != self.me && !has_missed_flush && self.follows(Rule::TakeOver) {
             self.take_over(shared, previous);
         }
 
@@ -163,7 +163,7 @@ impl<S: Storage> Relay<S> {
     pub(super) fn is_target(&self, peer: NodeIndex) -> bool {
         let delivery = self.delivery(peer);
         let by_default = self.is_responsible_for(peer) && !self.is_delegated(peer);
-        let is_child = by_default || delivery.relay == Some(self.me) || !self.keeps(Rule::Tree);
+        let is_child = by_default || delivery.relay == Some(self.me) || !self.follows(Rule::Tree);
         !delivery.suspected && self.ranks.contains(peer) && peer != self.me && peer != self.relay && is_child
     }
 
@@ -235,7 +235,7 @@ impl<S: Storage> Relay<S> {
         echo: Option<Ack>,
         now: Instant,
     ) {
-        let acknowledges = self.keeps(Rule::Echo) || self.covers(shared, rows, from);
+        let acknowledges = self.follows(Rule::Echo) || self.covers(shared, rows, from);
         let hold_us = self.hold_us(from);
         let rto_us = self.path(from).rto_us();
         // A flush gets the whole timeout, because a new relay has measured the round trip with much smaller messages.
@@ -258,7 +258,7 @@ impl<S: Storage> Relay<S> {
         if self.has_shown(shared, rows, from) {
             self.delivery_mut(from).retransmissions = 0;
             self.delivery_mut(from).retransmit_at = now;
-        } else if is_overdue || (echoes_later_message && self.keeps(Rule::HiddenLoss)) {
+        } else if is_overdue || (echoes_later_message && self.follows(Rule::HiddenLoss)) {
             let retransmits = self.retransmit(from, now);
             self.flush.dirty |= retransmits;
             self.uplink.dirty |= retransmits;
@@ -303,7 +303,7 @@ impl<S: Storage> Relay<S> {
 
     /// Marks unacknowledged entries for retransmission, with exponential backoff. Returns false while backing off.
     pub(super) fn retransmit(&mut self, peer: NodeIndex, now: Instant) -> bool {
-        let min_us = if self.keeps(Rule::Window) { MIN_RETRANSMIT_INTERVAL_US } else { 0 };
+        let min_us = if self.follows(Rule::Window) { MIN_RETRANSMIT_INTERVAL_US } else { 0 };
         self.delivery_mut(peer).retransmit(min_us, now)
     }
 
@@ -391,7 +391,9 @@ impl<S: Storage> Relay<S> {
 
     /// Whether a peer may be sent entries. If its send window is full, it will reply soon and reopen the window.
     fn window_is_open(&self, shared: &Shared<S>, peer: NodeIndex, now: Instant) -> bool {
-        shared.peers.window_is_open(peer, now) || !self.keeps(Rule::Window) || self.assumed_of(shared, peer).is_stuck()
+        shared.peers.window_is_open(peer, now)
+            || !self.follows(Rule::Window)
+            || self.assumed_of(shared, peer).is_stuck()
     }
 
     /// The send time for a newly needed uplink: just in time for the next flush, if possible.
@@ -399,7 +401,7 @@ impl<S: Storage> Relay<S> {
     /// Both directions count. The next flush leaves the relay half a round trip before it arrives here, and the uplink
     /// needs another half to get there. So the uplink leaves one round trip and a guard before that arrival.
     fn plan_uplink(&mut self, now: Instant) -> Instant {
-        let may_align = self.uplink.flush_heard_at != NEVER && !self.uplink.urgent && self.keeps(Rule::Alignment);
+        let may_align = self.uplink.flush_heard_at != NEVER && !self.uplink.urgent && self.follows(Rule::Alignment);
         if !may_align {
             return self.unaligned_slot(now);
         }
@@ -438,7 +440,7 @@ impl<S: Storage> Relay<S> {
     /// While the relay's flush is overdue, one uplink per interval is enough because the relay may be unreachable. If
     /// the relay has never flushed, each uplink waits one round trip for a response to the previous one.
     fn unaligned_slot(&self, now: Instant) -> Instant {
-        if self.uplink.urgent || !self.keeps(Rule::Pacing) {
+        if self.uplink.urgent || !self.follows(Rule::Pacing) {
             return now;
         }
 

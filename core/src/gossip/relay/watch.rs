@@ -103,12 +103,12 @@ impl<S: Storage> Relay<S> {
             observed.missing.is_far_behind() && shared.source(now).is_some_and(|source| source != from);
 
         // The part that this node has requested may have arrived from another peer first.
-        let may_skip_part = shared.fast_transfers.is_some() && !shared.refuses(now) && delivery.gap_tries == 1;
+        let may_skip_part = shared.fast_transfers.is_on() && !shared.refuses(now) && delivery.gap_tries == 1;
         if observed.contents.is_truncated && (observed.contents.has_new_entries || may_skip_part) {
             // The rest is sent only on request, and one source is enough.
             return if has_other_source {
                 after(now, SOURCE_TIMEOUT_US)
-            } else if shared.fast_transfers.is_some() {
+            } else if shared.fast_transfers.is_on() {
                 now
             } else {
                 now.max(after(delivery.sent_at, MIN_REPLY_INTERVAL_US))
@@ -123,7 +123,7 @@ impl<S: Storage> Relay<S> {
             // On an ordered transport the deviation comes from pauses, and can be as old as the peer's last turn as
             // relay.
             let var_us = self.path(from).var_us();
-            let may_be_reordered = shared.fast_transfers.is_none() && var_us > JITTER_THRESHOLD_US;
+            let may_be_reordered = !shared.fast_transfers.is_on() && var_us > JITTER_THRESHOLD_US;
             if may_be_reordered { 4 * var_us } else { 0 }
         } else if self.is_alert(shared, observed) {
             // Most alerts reach nodes that the relay serves, and show only entries that are in flight.
@@ -141,7 +141,7 @@ impl<S: Storage> Relay<S> {
     fn fill_gaps(&mut self, shared: &mut Shared<S>, observed: &Observed, rows: &Rows<S>, now: Instant) {
         let from = observed.from;
         let path = self.path(from);
-        let may_send_entries = shared.peers.may_send_entries(from, now) || !self.keeps(Rule::Window);
+        let may_send_entries = shared.peers.may_send_entries(from, now) || !self.follows(Rule::Window);
         let delivery = self.delivery(from);
 
         // The peer detected the gap from a message that has already arrived, so only an earlier response still in
@@ -195,7 +195,7 @@ impl<S: Storage> Relay<S> {
         delivery.gap_tries = delivery.gap_tries.saturating_add(1);
         delivery.gap_asked = true;
         delivery.gap_due = after(now, pause_us.min(MAX_RETRY_INTERVAL_US));
-        if self.keeps(Rule::Gaps) {
+        if self.follows(Rule::Gaps) {
             Self::queue_digest(shared, peer, Cause::Gap, Want::Gap);
         }
     }
@@ -264,8 +264,8 @@ impl<S: Storage> Relay<S> {
     fn handle_deadlines(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, peer: NodeIndex, now: Instant) {
         let rto_us = self.path(peer).rto_us();
         let is_watched = self.is_watched(peer);
-        let ack_has_entries = peer == self.relay || !self.keeps(Rule::EmptyAcknowledgements);
-        let asks_before_suspecting = self.keeps(Rule::Question);
+        let ack_has_entries = peer == self.relay || !self.follows(Rule::EmptyAcknowledgements);
+        let asks_before_suspecting = self.follows(Rule::Question);
 
         let delivery = self.delivery_mut(peer);
         if delivery.ack_due <= now {
@@ -288,7 +288,7 @@ impl<S: Storage> Relay<S> {
                 // The entries may have been lost, so retransmit them with the reply request.
                 delivery.asked = true;
                 delivery.deadline = after(now, rto_us);
-                if shared.fast_transfers.is_none() || !shared.peers.is_transmitting(peer, now) {
+                if !shared.fast_transfers.is_on() || !shared.peers.is_transmitting(peer, now) {
                     shared.peers.record_loss(peer);
                 }
 
@@ -404,10 +404,10 @@ impl<S: Storage> Relay<S> {
             return;
         }
 
-        if self.watch.probe_at == NEVER && self.keeps(Rule::Probes) {
+        if self.watch.probe_at == NEVER && self.follows(Rule::Probes) {
             self.schedule_probe(shared, now);
         }
-        if self.watch.digest_at == NEVER && !has_mesh && self.keeps(Rule::RandomDigests) {
+        if self.watch.digest_at == NEVER && !has_mesh && self.follows(Rule::RandomDigests) {
             self.watch.digest_pause_us = DIGEST_INTERVAL_US;
             self.watch.digest_at = after(now, jittered(shared, DIGEST_INTERVAL_US));
         }

@@ -174,7 +174,7 @@ impl<S: Storage> Rumor<S> {
 
     /// Keeps anti-entropy running on a node that has not converged.
     pub(super) fn keep_exchanging(&mut self, shared: &mut Shared<S>, now: Instant) {
-        if self.started && shared.keeps(Rule::Asking) {
+        if self.started && shared.follows(Rule::Asking) {
             self.arm_anti_entropy(shared, now);
         } else {
             shared.timers.stop(Timer::Exchange);

@@ -121,7 +121,7 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(crate) fn end_keyspace_chunk(&mut self, range: Range, size: ChunkSize) {
         let exceeds_byte_limit = size.text_bytes > self.config.max_message_bytes;
-        let exceeds_entry_limit = size.entries > MESSAGE_ENTRIES_MAX && self.fast_transfers.is_some();
+        let exceeds_entry_limit = size.entries > MESSAGE_ENTRIES_MAX && self.fast_transfers.is_on();
         if exceeds_byte_limit || exceeds_entry_limit {
             self.keep_keyspace_range_together(range);
         }

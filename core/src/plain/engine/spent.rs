@@ -62,7 +62,7 @@ impl<S: Product> Engine<S> {
     /// Whether this node has everything that the members had when the current view began.
     fn is_view_confirmed(&mut self) -> bool {
         self.set_tombstone_era();
-        self.gossip.done_era(self.replica.sum().short()) >= self.gossip.first_era_of_view()
+        self.gossip.confirmed_era(self.replica.sum().short()) >= self.gossip.first_era_of_view()
     }
 
     /// The offset in a slot, if this node is responsible for it, and its part has no later addition.
