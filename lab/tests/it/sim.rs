@@ -21,10 +21,22 @@ fn is_documented_limit(live_keys: usize, protocol: &str, seconds: u32) -> bool {
 
 #[test]
 #[ignore = "slow; the gate runs it"]
-fn full_stores_are_a_documented_limit_only_with_tombstones_in_the_plain_map() {
+fn full_stores_are_a_documented_limit_only_with_deleted_keys() {
     assert!(is_documented_limit(2, PLAIN_MAP, 60));
     assert!(!is_documented_limit(100, PLAIN_MAP, 12), "no key is deleted");
     assert!(!is_documented_limit(12, KEYSPACE, 12), "the live keys do not fit");
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn under_heavy_loss_deleted_values_fill_a_keyspace_until_its_resync() {
+    let command = "sim -w churn --node-count 2 --rate 20 --time-limit 30 --network precise --latency 100 \
+        --latency-dist exponential --nemesis loss,partition --nemesis-interval 3 --one-way --loss-rate 0.6 \
+        --write-share 0.9 --keys 2 --seed 1 --seeds 60 -- --profile lan --fanout 1 --feature-level 2 --max-keys 20";
+
+    let (_, out, err) = crate::cli::lab(&command.split(' ').collect::<Vec<_>>());
+
+    assert!(out.contains("met a documented limit"), "{out}{err}");
 }
 
 #[test]

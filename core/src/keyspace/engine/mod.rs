@@ -328,6 +328,11 @@ impl<S: Product> Engine<S> {
         state.peers.get(peer).is_some_and(|peer| state.resync.is_synced(peer) && is_restored(peer))
     }
 
+    /// Whether this node may store values that were deleted, until a resync pass removes them.
+    pub(crate) fn needs_resync(&self) -> bool {
+        self.keyspace.as_deref().is_some_and(|state| state.resync.has_open_task(state.peers.all()))
+    }
+
     /// Whether this node may keep adding to counter parts that it wrote before its restart. The disk may be an old copy
     /// with outdated totals, so this is safe only after the node has caught up with every member.
     pub(crate) fn try_adopt_keyspace_parts(&mut self, now: Instant) -> bool {

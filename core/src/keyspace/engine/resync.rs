@@ -175,6 +175,11 @@ impl<S: Storage> Resync<S> {
         with_peer.is_reachable && !self.is_completed(with_peer, self.latest_tasks(with_peer))
     }
 
+    /// Whether a pass with some peer is outstanding, even if that peer does not respond.
+    pub(super) fn has_open_task(&self, peers: &[Peer]) -> bool {
+        peers.iter().any(|peer| !self.is_completed(&peer.resync, self.latest_tasks(&peer.resync)))
+    }
+
     /// When the next pass with a peer is due, but not before `now`. `None` if none is needed.
     fn pass_due_at(&self, peer: &Peer, now: Instant) -> Option<Instant> {
         let delays_repair = peer.repair.is_some_and(|repair| peer.resync.completed < repair.task);

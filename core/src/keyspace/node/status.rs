@@ -37,6 +37,13 @@ impl<S: Application> Member<S> {
         }
     }
 
+    #[doc(hidden)]
+    /// Whether this node may store values that were deleted. They use its capacity until a resync pass removes them.
+    #[must_use]
+    pub fn needs_resync(&self) -> bool {
+        self.engine.needs_resync()
+    }
+
     /// Counters of expiry, eviction and resynchronization. All are 0 with the plain map.
     #[must_use]
     pub fn deletion_stats(&self) -> DeletionStats {
