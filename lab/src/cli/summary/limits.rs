@@ -58,6 +58,8 @@ fn follows_from_an_undone_departure(diagnostic: &Diagnostic, done: &Simulated) -
         "wrong-members" => {
             views.listed.values().all(|listed| listed.symmetric_difference(&views.wanted).all(is_excused))
         }
+        // The operator finally removes a node whose `leave` was undone, and an idle node does not learn that.
+        "split" => views.parts.iter().filter(|part| !part.iter().all(is_excused)).count() == 1,
         // To the others, the node is a member that stays down. They probe it, but must back off.
         "still-sending" => {
             let is_still_listed = views.listed.values().flatten().chain(&views.unfinished).any(is_excused);
@@ -320,6 +322,20 @@ mod tests {
         assert!(!is_excused(after_removal(OTHER, &[0, SUSPECT, OTHER])), "another node's removal was undone");
         assert!(!is_excused(after_removal(SUSPECT, &[0, SUSPECT])), "a member is missing too");
         assert!(!is_excused(after_removal(OTHER, &[0])), "the node is missing, and was not asked to depart");
+    }
+
+    #[test]
+    fn a_late_clock_excuses_only_a_split_that_leaves_its_own_node_alone() {
+        let split_into = |parts: [&[usize]; 2]| {
+            let mut run = after_removal(SUSPECT, &[0, OTHER]);
+            // Without a killed process, the groups cannot have missed each other.
+            run.trace.faults.last_mut().unwrap().what = FaultChange::Member { node: SUSPECT, step: Step::Leaves };
+            run.trace.views.parts = parts.map(|part| part.iter().copied().collect()).into();
+            run
+        };
+
+        assert!(is_excused(split_into([&[0, OTHER], &[SUSPECT]])));
+        assert!(!is_excused(split_into([&[0], &[SUSPECT, OTHER]])));
     }
 
     #[test]
