@@ -334,7 +334,10 @@ fn an_unexplained_vector_mismatch_lists_all_rows() {
         one.sent.clear();
 
         one.receive("n1", &format!(r#""inc":1,"sum":"{sum}","agree":"{:016}","digest":{{{shown}}},"want":1"#, 0));
-        let rows = keys(&one.sent_to("n1"), "digest").len();
+
+        // The request also opens the send window, so a waiting push may precede the reply.
+        let reply = one.sent_to("n1").pop().unwrap();
+        let rows = keys(&[reply], "digest").len();
         if is_unexplained {
             assert_eq!(rows, 31, "{shown} {digest:?}");
         } else {
