@@ -274,10 +274,10 @@ fn medians_meet_challenge_3e(medians_ms: &[u64]) -> bool {
 }
 
 #[test]
-fn fast_runs_do_not_excuse_a_slow_one() {
-    assert!(medians_meet_challenge_3e(&[920, 920, 1_049]));
-    assert!(!medians_meet_challenge_3e(&[920, 920, 1_050]));
-    assert!(!medians_meet_challenge_3e(&[1_000, 1_000, 1_000]));
+fn an_interval_that_is_a_fifth_longer_misses_challenge_3e() {
+    let medians_ms = [0, 1, 2].map(|seed| Challenge::new(LOW_TRAFFIC_MS * 6 / 5, seed).run().1);
+
+    assert!(!medians_meet_challenge_3e(&medians_ms), "{medians_ms:?}");
 }
 
 #[test]

@@ -336,11 +336,13 @@ fn reordered_messages_add_no_delay() {
 }
 
 /// A run loses about 17 messages, and its longest lag is typically 600 ms. Retransmissions back off from 500 ms, so
-/// repeated losses on one link have no such bound: 9 of 600 runs exceed [`SOON_MS`], by up to 3 s if the writes have
-/// just ended. The bound therefore applies to the median run.
+/// repeated losses on one link take longer: 9 of 600 runs exceed [`SOON_MS`], by up to 3 s if the writes have just
+/// ended. That bound therefore applies to the median run. The slowest may wait for four retransmissions, whose loss has
+/// a chance of one in 100 million.
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn reordering_and_loss_usually_cost_one_retransmission() {
+    const FOUR_RETRANSMISSIONS_MS: u64 = 500 + 1_000 + 2_000 + 4_000;
     let load = Load { links: Links { loss: 0.01, ..REORDERING }, ..Load::default() };
 
     let mut runs: Vec<Seen> = (0..7).map(|seed| load.run(seed)).collect();
@@ -348,6 +350,7 @@ fn reordering_and_loss_usually_cost_one_retransmission() {
 
     let median = &runs[runs.len() / 2];
     assert!(median.lag_ms <= SOON_MS, "{runs:?}");
+    assert!(runs.iter().all(|seen| seen.lag_ms <= SOON_MS + FOUR_RETRANSMISSIONS_MS), "{runs:?}");
     assert!(runs.iter().all(|seen| seen.times_sent <= TIMES_SENT), "{runs:?}");
 }
 
