@@ -8,10 +8,13 @@
 //! | `RUMORMILL_FULL` | runs all cases instead of a sample |
 //! | `RUMORMILL_SEEDS`, `RUMORMILL_FIRST_SEED` | the number of cases, and the first one |
 
+mod rate;
+
 use std::cell::Cell;
 use std::env;
 use std::ops::Range;
 
+pub use rate::assert_rare;
 use rumormill_core::id::mix2;
 
 const RESEED: &str = "RUMORMILL_RESEED";
@@ -58,6 +61,12 @@ pub fn sample(count: u64) -> u64 {
 #[must_use]
 pub fn is_full() -> bool {
     env::var_os(FULL).is_some()
+}
+
+/// Whether tests run exactly the cases and random numbers of `cargo test`.
+#[must_use]
+pub fn are_default() -> bool {
+    [RESEED, FULL, SEEDS, FIRST_SEED].into_iter().all(|name| env::var_os(name).is_none())
 }
 
 fn number(name: &str) -> Option<u64> {

@@ -6,7 +6,7 @@ use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Limits, Storage as _};
 use rumormill_core::{Bound, Change, Config, UpdateError, Value, fixed_storage};
 use rumormill_device::{area_bytes, buffer_bytes};
-use rumormill_sim::seeds::{is_full, reseed, seeds};
+use rumormill_sim::seeds::{assert_rare, is_full, reseed, seeds};
 
 use crate::support::field::{Field, MINUTE_MS, links};
 use crate::support::{PagedFlash, next};
@@ -52,12 +52,21 @@ fn banks_without_space<F: NorFlash>(flash: &mut F, buffer: usize) -> usize {
     banks.filter(|bank| bank.iter().rev().take(margin).any(|byte| *byte != 0xff)).count()
 }
 
-/// Replaces two boards in turn until the rows are full, and lets each make a part of the history. Returns whether the
-/// flash has accepted all changes.
-fn holds_all<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>(
+/// What a flash has accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Accepted {
+    Everything,
+    /// Not the whole history, but all additions to the counter that followed it.
+    Counting,
+    /// Not even those additions, because overwrites and counters have used up the margin.
+    NoCounting,
+}
+
+/// Replaces two boards in turn until the rows are full, and lets each make a part of the history.
+fn fill<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>(
     blank: impl Fn() -> F,
     random: &mut u64,
-) -> bool {
+) -> Accepted {
     let Limits { rows, values, keys, .. } = S::LIMITS;
     let config = Config { incarnation: 100 << 32, ..Config::default() };
     let mut field = Field::<S, F, BUFFER>::new([blank(), blank()].into_iter(), config, links(0.0), *random);
@@ -90,6 +99,8 @@ fn holds_all<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>
         field.radio.converge(10 * MINUTE_MS);
     }
 
+    let mut accepted = if is_complete { Accepted::Everything } else { Accepted::Counting };
+
     // A batch has at least 16 bytes, so these additions make the last board copy its final state.
     for _ in 0..blank().capacity() / 2 / 16 {
         let made = field.try_work(1, &[Change::Add(1)]);
@@ -97,7 +108,7 @@ fn holds_all<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>
             // Counting must outlast overwriting, which ends at a third of the margin.
             assert!(matches!(error, UpdateError::Full(Bound::Disk(_))), "{error:?}");
             assert!(!is_complete && banks_without_space(&mut field.flash[1], BUFFER / 3) > 0, "{error:?}");
-            println!("Documented limit: overwrites and counters have used up the margin");
+            accepted = Accepted::NoCounting;
             break;
         }
     }
@@ -107,18 +118,20 @@ fn holds_all<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>
     let member = field.device(1).member();
     let stored = (member.store().set.len(), member.store().map.len(), member.stats().rows as usize);
     assert_eq!(stored == (values, keys, rows), is_complete, "{stored:?}");
-    is_complete
+    accepted
 }
 
-fn check<S: Application + 'static, const WORD: usize, const BUFFER: usize>(seed: u64) {
+/// Fills the computed area and a smaller one. Returns what the smaller one has accepted.
+fn check<S: Application + 'static, const WORD: usize, const BUFFER: usize>(seed: u64) -> Accepted {
     let mut random = reseed(seed);
     let pages = area_bytes::<PagedFlash<PAGE, WORD>>(&S::LIMITS, BUFFER) / PAGE;
-    assert!(holds_all::<S, _, BUFFER>(|| PagedFlash::<PAGE, WORD>::new(pages), &mut random));
+    assert_eq!(fill::<S, _, BUFFER>(|| PagedFlash::<PAGE, WORD>::new(pages), &mut random), Accepted::Everything);
 
     // A quarter of the area is headroom, and the rest assumes longer numbers and more padding than a history has.
     let fewer = pages * (25 + next(&mut random) % 8) / 100;
-    let is_complete = holds_all::<S, _, BUFFER>(|| PagedFlash::<PAGE, WORD>::new(fewer), &mut random);
-    assert!(!is_complete, "{fewer} pages are enough, so {pages} are wasteful");
+    let accepted = fill::<S, _, BUFFER>(|| PagedFlash::<PAGE, WORD>::new(fewer), &mut random);
+    assert_ne!(accepted, Accepted::Everything, "{fewer} pages are enough, so {pages} are wasteful");
+    accepted
 }
 
 #[test]
@@ -140,8 +153,11 @@ fn the_computed_area_holds_all_tables_in_full_and_a_smaller_one_stops_no_board()
         check::<Strings, 1, STRINGS>,
         check::<Strings, 16, STRINGS>,
     ];
-    for seed in seeds(if is_full() { 40 } else { 4 }) {
+
+    let stops_counting = seeds(if is_full() { 40 } else { 8 }).map(|seed| {
         eprintln!("seed {seed}");
-        checks[seed as usize % checks.len()](seed);
-    }
+        checks[seed as usize % checks.len()](seed) == Accepted::NoCounting
+    });
+
+    assert_rare("overwrites and counters use up the margin of a flash", 0.05, stops_counting);
 }

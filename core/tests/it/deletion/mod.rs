@@ -19,45 +19,77 @@ use std::ops::Range;
 
 use rumormill_core::gossip::Rule;
 
-use crate::support::{Rng, seeds};
-use history::Finding;
+use crate::support::{Protocol, Rng, assert_rare, seeds};
+use history::{Finding, Limit};
 use plan::{Plan, Tombstones};
 use world::World;
 
-/// Plays the plan that `draw` makes of a case, prints the limits that the run meets, and returns its failures.
-fn play(case: u64, draw: impl Fn(&mut Rng) -> Plan) -> Vec<String> {
+/// What one case has shown.
+struct Trial {
+    protocol: Protocol,
+    /// No limit can be met without a purge.
+    has_purged: bool,
+    limits: BTreeSet<Limit>,
+    failures: Vec<String>,
+}
+
+/// Plays the plan that `draw` makes of a case.
+fn play(case: u64, draw: impl Fn(&mut Rng) -> Plan) -> Trial {
     let mut rng = Rng::new(rumormill_core::id::mix(case));
     let plan = draw(&mut rng);
 
+    let mut world = World::new(plan, rng);
+    let findings = world.play();
+
     let mut limits = BTreeSet::new();
     let mut failures = Vec::new();
-    for finding in World::new(plan, rng).play() {
+    for finding in findings {
         match finding {
             Finding::Limit(limit) => _ = limits.insert(limit),
             Finding::Failure(what) => failures.push(format!("case {case}: {what}\n    {plan:?}")),
         }
     }
 
-    // A disabled rule provokes the limits, so their rate would tell the soak nothing.
-    for limit in limits.into_iter().filter(|_| plan.without.is_none()) {
-        eprintln!("Documented limit: {limit:?} in {:?}, {:?}, in case {case}", plan.protocol, plan.tombstones);
+    if !limits.is_empty() {
+        eprintln!("case {case} meets {limits:?}");
     }
-    failures
+    Trial { protocol: plan.protocol, has_purged: world.has_purged(), limits, failures }
 }
 
-fn search(cases: Range<u64>, draw: fn(&mut Rng) -> Plan) {
-    let failures: Vec<String> = cases.flat_map(|case| play(case, draw)).collect();
+/// Asserts that no case fails, and that each limit stays below its ceiling in the cases that have purged a tombstone.
+fn search(cases: Range<u64>, draw: fn(&mut Rng) -> Plan, ceiling: fn(Limit) -> f64) {
+    let trials: Vec<Trial> = cases.map(|case| play(case, draw)).collect();
+
+    let failures: Vec<&str> = trials.iter().flat_map(|trial| &trial.failures).map(String::as_str).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+
+    let protocols = Protocol::ALL.into_iter().filter(|protocol| trials.iter().any(|trial| trial.protocol == *protocol));
+    for protocol in protocols {
+        let eligible = || trials.iter().filter(|trial| trial.protocol == protocol && trial.has_purged);
+        for limit in Limit::ALL.into_iter().filter(|limit| limit.exists_in(protocol)) {
+            let is_met = eligible().map(|trial| trial.limits.contains(&limit));
+            assert_rare(&format!("{limit:?} in {protocol:?}"), ceiling(limit), is_met);
+        }
+    }
 }
+
+/// The ceiling of a limit that needs a coincidence.
+const RARELY: f64 = 0.02;
 
 #[test]
 fn deletions_hold_and_kept_data_stays_under_any_two_faults() {
-    search(seeds(40), Plan::draw);
+    search(seeds(40), Plan::draw, |_| RARELY);
 }
 
 #[test]
 fn kept_data_stays_and_deletions_spread_when_clusters_split_and_merge() {
-    search(seeds(10), Plan::draw_merges);
+    // Removed members return on purpose, and each of their limits is met in a fifth of the cases that purge.
+    let ceiling = |limit| match limit {
+        Limit::StaleFormerMember | Limit::WriteOfFormerMember => 0.4,
+        _ => RARELY,
+    };
+
+    search(seeds(40), Plan::draw_merges, ceiling);
 }
 
 #[test]
@@ -68,7 +100,7 @@ fn merging_clusters_lose_keys_if_a_watermark_also_applies_to_live_peers() {
         ..Plan::draw_merges(rng)
     };
 
-    let mut failures = (0..200).flat_map(|case| play(case, draw));
+    let mut failures = (0..200).flat_map(|case| play(case, draw).failures);
 
     assert!(failures.any(|failure| failure.contains("shows None")));
 }

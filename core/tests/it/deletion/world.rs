@@ -7,6 +7,7 @@ mod near_misses;
 mod observation;
 mod verdicts;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use rumormill_core::storage::Heap;
@@ -82,6 +83,8 @@ pub(super) struct World {
     membership_changes: Vec<(Fault, u64)>,
     /// Whether the only member that knew the newcomer has lost its data, and not all members know it again.
     is_newcomer_forgotten: bool,
+    /// The ids of the nodes that were removed while they were running.
+    expelled: BTreeSet<String>,
     /// The highest watermark that any process has had.
     watermark_us: u64,
     /// The verdicts on the nodes that have gone backwards so far.
@@ -110,6 +113,7 @@ impl World {
             operation: 0,
             membership_changes,
             is_newcomer_forgotten: false,
+            expelled: BTreeSet::new(),
             watermark_us: 0,
             findings: Vec::new(),
             latest_change: None,
@@ -126,7 +130,7 @@ impl World {
         world
     }
 
-    pub(super) fn play(mut self) -> Vec<Finding> {
+    pub(super) fn play(&mut self) -> Vec<Finding> {
         *self.cluster.links_mut() = self.plan.links();
         for operation in 0..self.plan.operations() {
             self.operation = operation;
@@ -144,8 +148,12 @@ impl World {
         self.heal();
         let mut findings = self.write_until_deletions_spread();
         findings.extend(self.settle());
-        findings.extend(self.findings);
+        findings.append(&mut self.findings);
         findings
+    }
+
+    pub(super) fn has_purged(&self) -> bool {
+        self.watermark_us > 0
     }
 
     fn newcomer(&self) -> usize {

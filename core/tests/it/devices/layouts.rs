@@ -4,7 +4,7 @@ use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Change, Config, Member, NodeIndex, Now, Standing, Value};
 use rumormill_sim::{Cluster, Delay, Links, Speaker};
 
-use crate::support::{Rng, for_seeds, reseed, sample, seeds};
+use crate::support::{Rng, Silence, for_lossy_seeds, reseed, sample, seeds};
 
 const FRAME_BYTES: usize = 222;
 pub(crate) const MINUTE_MS: u64 = 60_000;
@@ -258,7 +258,7 @@ fn only_a_node_that_has_the_data_and_no_better_informed_neighbour_may_wait_for_a
 
 #[test]
 fn random_layouts_converge_and_go_quiet_despite_one_way_links_restarts_and_moves() {
-    for_seeds(sample(40), |seed| {
+    for_lossy_seeds(sample(40), |seed| {
         let mut rng = Rng::new(seed);
         let nodes = 3 + rng.below(23) as usize;
         let hearing = if seed % 2 == 1 { Hearing::Overhearing } else { Hearing::Addressed };
@@ -293,14 +293,15 @@ fn random_layouts_converge_and_go_quiet_despite_one_way_links_restarts_and_moves
         }
 
         radio.run_for_ms(30 * MINUTE_MS);
-        if waits_only_for_probes(&mut radio) {
-            println!("Documented limit: the probes to a node's only better informed peers were lost");
+        let silence = if waits_only_for_probes(&mut radio) { Silence::AfterLossEnded } else { Silence::DespiteLoss };
+        if silence == Silence::AfterLossEnded {
             radio.links_mut().loss = 0.0;
             radio.run_for_ms(probe_round_ms(&radio));
         }
 
         assert_quiet_after(&mut radio, 0);
         assert!(kept.iter().all(|(_, value)| radio.node(0).store().set.contains(*value)));
+        silence
     });
 }
 

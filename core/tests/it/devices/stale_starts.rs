@@ -4,7 +4,7 @@
 use rumormill_core::storage::Limits;
 use rumormill_core::{Change, Config, Member, Now, Value, fixed_storage};
 
-use crate::support::{Rng, for_seeds, reseeded, sample};
+use crate::support::{Rng, assert_rare, for_seeds, reseeded, sample};
 
 fixed_storage! {
     /// The guide's four rows for each diskless member.
@@ -83,6 +83,10 @@ struct Station {
     reset: Option<Reset>,
     frames_sent: u64,
 }
+
+/// A sensor's wait has not ended.
+#[derive(Debug)]
+struct TimedOut;
 
 /// Loses frames at random.
 struct Loss {
@@ -176,21 +180,25 @@ impl Station {
         None
     }
 
-    /// Runs until these sensors have powered down.
-    fn finish(&mut self, sensors: &mut [Waking], loss: &mut Loss) {
+    /// Runs until these sensors have powered down, for at most ten minutes.
+    fn finish(&mut self, sensors: &mut [Waking], loss: &mut Loss) -> Result<(), TimedOut> {
         let timeout = self.now.at.plus_ms(600_000);
         while sensors.iter().any(|sensor| sensor.phase != Phase::Asleep) {
-            assert!(self.now.at < timeout, "the waits should end; wakings {:?}, {} rows", self.wakings, self.rows());
+            if self.now.at >= timeout {
+                return Err(TimedOut);
+            }
             self.tick(sensors, loss);
         }
 
         self.reset = None;
         self.now.at = self.now.at.plus_ms(20_000);
+        Ok(())
     }
 
     fn wake(&mut self, at: usize, incarnation: u64, loss: &mut Loss) -> Waking {
         let mut sensors = [self.start_sensor(at, incarnation)];
-        self.finish(&mut sensors, loss);
+        let ended = self.finish(&mut sensors, loss);
+        assert!(ended.is_ok(), "the waits should end; wakings {:?}, {} rows", self.wakings, self.rows());
 
         let [sensor] = sensors;
         sensor
@@ -207,18 +215,17 @@ impl Station {
         self.reset = Some(reset);
         self.frames_sent = 0;
         self.wake(at, self.wakings[at] + 1, loss);
-        self.assert_unique_dots();
+        assert!(!self.stores_a_dot_twice());
     }
 
     /// Two entries under one dot can keep a later sensor from ever reaching the gateway's state.
-    fn assert_unique_dots(&self) {
+    fn stores_a_dot_twice(&self) -> bool {
         let replica = self.gateway.replica();
-        for (row, _) in replica.causality.rows.iter() {
+        replica.causality.rows.iter().any(|(row, _)| {
             let mut cursor = replica.store.seek(row, 0);
             let entries = std::iter::from_fn(|| replica.store.next(&mut cursor, &replica.causality));
-            let dots: Vec<_> = entries.map(|(seq, _)| seq).collect();
-            assert!(dots.is_sorted_by(|one, next| one < next), "a dot is used twice: {dots:?}");
-        }
+            !entries.map(|(seq, _)| seq).is_sorted_by(|one, next| one < next)
+        })
     }
 
     fn count(&self) -> u64 {
@@ -297,7 +304,7 @@ fn sensors_with_constant_boot_counters_can_hear_the_gateway_before_their_first_p
             if let Some(frame) = frame {
                 station.transmit(&frame, &mut sensors[0], &mut loss);
             }
-            station.finish(&mut sensors, &mut loss);
+            station.finish(&mut sensors, &mut loss).unwrap();
 
             assert!(!sensors[0].has_twin, "a counter that lags should not look like a second board");
         }
@@ -355,6 +362,7 @@ fn one_of_two_boards_with_one_id_notices_the_other_whenever_an_addition_is_lost(
         let mut loss = Loss::new(200, seed);
         let mut rng = Rng::new(!seed);
         let mut reports = 0;
+        let mut is_blocked = Vec::new();
 
         for round in 1..=100 {
             let count_before = station.count();
@@ -365,7 +373,16 @@ fn one_of_two_boards_with_one_id_notices_the_other_whenever_an_addition_is_lost(
                 station.tick(&mut twins, &mut loss);
             }
             twins.push(station.start_sensor(1, round));
-            station.finish(&mut twins, &mut loss);
+            let ended = station.finish(&mut twins, &mut loss);
+
+            // A sensor that continues its row before the second entry of a dot has arrived refuses that entry.
+            if station.stores_a_dot_twice() {
+                is_blocked.push(ended.is_err());
+            }
+            if ended.is_err() {
+                assert!(station.stores_a_dot_twice(), "the waits of round {round} should end");
+                break;
+            }
 
             let is_noticed = twins.iter().any(|twin| twin.has_twin);
             let is_lost = station.count() < count_before + 2;
@@ -374,5 +391,6 @@ fn one_of_two_boards_with_one_id_notices_the_other_whenever_an_addition_is_lost(
         }
 
         assert!(reports > 0, "the wakings should overlap");
+        assert_rare("two changes under one dot keep a wait from ending", 0.005, is_blocked);
     });
 }

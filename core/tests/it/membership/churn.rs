@@ -6,7 +6,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
 
 use super::*;
-use crate::support::{reseed, sample, seeds};
+use crate::support::{assert_rare, reseed, sample, seeds};
 
 /// The number of nodes that may ever exist.
 const SEATS: usize = 12;
@@ -39,6 +39,8 @@ struct Churn {
     writers: BTreeMap<i64, usize>,
     /// Newcomers that some members did not know yet when a member that knew them lost its state, and that member.
     forgotten: BTreeSet<usize>,
+    /// Whether the write of such a newcomer has survived its deletion, which is a documented limit.
+    has_excused_key: bool,
 }
 
 impl Churn {
@@ -64,6 +66,7 @@ impl Churn {
             left: BTreeMap::new(),
             writers: BTreeMap::new(),
             forgotten: BTreeSet::new(),
+            has_excused_key: false,
         }
     }
 
@@ -245,7 +248,7 @@ impl Churn {
         self.assert_set_and_counter();
         // While a node was not a member, the others purged tombstones without waiting for it.
         if !was_apart {
-            self.assert_keys();
+            self.has_excused_key = self.assert_keys();
         }
     }
 
@@ -341,23 +344,26 @@ impl Churn {
         assert!((sure..=all).contains(&counted), "{counted} counted, {sure} to {all} expected");
     }
 
-    fn assert_keys(&self) {
+    /// Returns whether a forgotten newcomer has kept a deleted key alive, which is a documented limit.
+    fn assert_keys(&self) -> bool {
         let member = self.first_member();
+        let mut is_limit_met = false;
         for (key, (value, _)) in self.keys.iter().filter(|(_, (_, at))| self.is_safe(*at)) {
             let found = member.store().map.get(Value::Int(*key)).map(|(value, _)| value);
             if let (None, Some(Value::Int(old))) = (value, found)
                 && self.forgotten.contains(&self.writers[&old])
             {
-                // See docs/concepts/deletion.md#after-a-purge.
-                println!("Documented limit: a forgotten newcomer has kept key {key} alive");
+                is_limit_met = true;
                 continue;
             }
             assert_eq!(found, value.map(Value::Int), "key {key}");
         }
+        is_limit_met
     }
 }
 
 fn churn(config: Config) {
+    let mut excused = Vec::new();
     for seed in seeds(sample(100)) {
         for strategy in Strategy::ALL {
             println!("seed {seed}, {strategy:?}");
@@ -366,8 +372,14 @@ fn churn(config: Config) {
                 churn.step();
             }
             churn.finish();
+
+            if !churn.forgotten.is_empty() {
+                excused.push(churn.has_excused_key);
+            }
         }
     }
+
+    assert_rare("a forgotten newcomer keeps a deleted key alive", 0.008, excused);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use rumormill_core::storage::Limits;
 use rumormill_core::{Config, Options, Strategy};
 use rumormill_sim::{Delay, Links, State};
 
-use crate::support::{CALM, HOSTILE, Rng, Sim, abuse, for_seeds, limits, operate, sample};
+use crate::support::{CALM, HOSTILE, Rng, Silence, Sim, abuse, for_lossy_seeds, for_seeds, limits, operate, sample};
 
 const RELAY: Config = Config {
     workload: None,
@@ -26,7 +26,7 @@ const RELAY: Config = Config {
 };
 
 /// Runs operations under partitions, and asserts that the cluster then converges and falls silent.
-fn survive_with(mut sim: Sim, seed: u64, ops: u64) {
+fn survive_with(mut sim: Sim, seed: u64, ops: u64) -> Silence {
     let total = abuse(&mut sim, ops, 40_000, |rng| rng.below(3));
 
     sim.heal();
@@ -34,47 +34,48 @@ fn survive_with(mut sim: Sim, seed: u64, ops: u64) {
     sim.assert_equal_states();
     assert_eq!(sim.node(0).store().counter.value(), total, "seed {seed}");
 
-    sim.fall_silent_despite_loss();
+    let silence = sim.fall_silent_despite_loss();
     sim.assert_equal_states();
+    silence
 }
 
-fn survive(nodes: usize, seed: u64, links: Links, config: Config, ops: u64) {
-    survive_with(Sim::new(nodes, seed, links, config), seed, ops);
+fn survive(nodes: usize, seed: u64, links: Links, config: Config, ops: u64) -> Silence {
+    survive_with(Sim::new(nodes, seed, links, config), seed, ops)
 }
 
 #[test]
 fn five_nodes_survive_network_faults() {
-    for_seeds(sample(200), |seed| survive(5, seed, HOSTILE, RELAY, 120));
+    for_lossy_seeds(sample(200), |seed| survive(5, seed, HOSTILE, RELAY, 120));
 }
 
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn twenty_five_nodes_survive_network_faults() {
-    for_seeds(sample(20), |seed| survive(25, seed, HOSTILE, RELAY, 300));
+    for_lossy_seeds(sample(20), |seed| survive(25, seed, HOSTILE, RELAY, 300));
 }
 
 #[test]
 fn five_nodes_with_small_messages_survive_network_faults() {
     let max_message_bytes = 512 + control_bytes(&limits(5));
-    for_seeds(sample(100), |seed| survive(5, seed, HOSTILE, Config { max_message_bytes, ..RELAY }, 120));
+    for_lossy_seeds(sample(100), |seed| survive(5, seed, HOSTILE, Config { max_message_bytes, ..RELAY }, 120));
 }
 
 #[test]
 fn twenty_five_nodes_with_small_messages_survive_faults() {
-    for_seeds(sample(20), |seed| survive(25, seed, HOSTILE, Config { max_message_bytes: 1_300, ..RELAY }, 300));
+    for_lossy_seeds(sample(20), |seed| survive(25, seed, HOSTILE, Config { max_message_bytes: 1_300, ..RELAY }, 300));
 }
 
 #[test]
 fn nodes_with_one_known_peer_survive_network_faults() {
-    for_seeds(sample(50), |seed| {
+    for_lossy_seeds(sample(50), |seed| {
         let tight = Limits { known_peers: 1, rumors: 2, ..limits(5) };
-        survive_with(Sim::with_limits(5, seed, HOSTILE, RELAY, tight), seed, 100);
+        survive_with(Sim::with_limits(5, seed, HOSTILE, RELAY, tight), seed, 100)
     });
 }
 
 #[test]
 fn mixed_strategies_survive_network_faults() {
-    for_seeds(sample(100), |seed| {
+    for_lossy_seeds(sample(100), |seed| {
         let mut sim = Sim::new(5, seed, HOSTILE, RELAY);
 
         // The bits of the seed select the nodes that use `rumor`.
@@ -82,13 +83,13 @@ fn mixed_strategies_survive_network_faults() {
             sim.ask(at, r#""type":"configure","strategy":"rumor""#);
         }
 
-        survive_with(sim, seed, 120);
+        survive_with(sim, seed, 120)
     });
 }
 
 #[test]
 fn switching_strategy_at_runtime_loses_nothing() {
-    for_seeds(sample(50), |seed| {
+    for_lossy_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, HOSTILE, RELAY);
         let mut rng = Rng::new(seed);
         let mut total = 0;
@@ -105,7 +106,7 @@ fn switching_strategy_at_runtime_loses_nothing() {
         sim.converge(120_000);
         sim.assert_equal_states();
         assert_eq!(sim.node(0).store().counter.value(), total, "seed {seed}");
-        sim.fall_silent_despite_loss();
+        sim.fall_silent_despite_loss()
     });
 }
 
@@ -213,7 +214,7 @@ fn two_consecutive_restarts_lose_no_sent_data() {
 
 #[test]
 fn a_restart_in_a_quiet_cluster_catches_up_despite_loss() {
-    for_seeds(sample(50), |seed| {
+    for_lossy_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, CALM, RELAY);
         for value in 0..20 {
             sim.broadcast(value % 5, value);
@@ -226,7 +227,7 @@ fn a_restart_in_a_quiet_cluster_catches_up_despite_loss() {
 
         sim.converge(120_000);
         sim.assert_equal_states();
-        sim.fall_silent_despite_loss();
+        sim.fall_silent_despite_loss()
     });
 }
 

@@ -8,13 +8,14 @@ pub(crate) mod wrapped;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
+use std::panic::RefUnwindSafe;
 use std::path::Path;
 
 use rumormill_core::data_type::Application;
 use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Config, ConfigError, FEATURE_LEVEL_MAX, Member, Node, Options, Strategy};
-pub(crate) use rumormill_sim::seeds::{reseed, sample, seeds};
+pub(crate) use rumormill_sim::seeds::{assert_rare, reseed, sample, seeds};
 use rumormill_sim::{Cluster, Delay, Delivery, Links, Seat, State};
 
 /// The root of the repository.
@@ -297,19 +298,20 @@ impl Sim {
     ///
     /// A poll is repeated every 30 s, and [`HOSTILE`] loses half of the round trips, so some seeds exceed any deadline.
     /// Such a cluster must have backed off, and must fall silent as soon as the loss ends.
-    pub(crate) fn fall_silent_despite_loss(&mut self) {
+    #[must_use]
+    pub(crate) fn fall_silent_despite_loss(&mut self) -> Silence {
         const TWO_POLLS_MS: u64 = 75_000;
 
         self.run_for_ms(300_000 - TWO_POLLS_MS);
         let messages = self.count_messages_for_ms(TWO_POLLS_MS);
         if self.is_silent() {
-            return;
+            return Silence::DespiteLoss;
         }
 
         assert!(messages <= 4 * self.len() as u64, "{messages} messages in {TWO_POLLS_MS} ms: {}", self.summary());
         self.links_mut().loss = 0.0;
         self.fall_silent(TWO_POLLS_MS);
-        eprintln!("Documented limit: loss has kept a poll going for 300 s");
+        Silence::AfterLossEnded
     }
 
     /// Asserts that all nodes have the same state, not just the same digest.
@@ -365,14 +367,32 @@ pub(crate) fn operate(sim: &mut Sim, rng: &mut Rng, op: u64) -> i128 {
     0
 }
 
+/// When a cluster on lossy links has fallen silent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Silence {
+    DespiteLoss,
+    AfterLossEnded,
+}
+
 /// Runs a test for `count` seeds, and reports the one that fails.
-pub(crate) fn for_seeds(count: u64, run: impl Fn(u64) + std::panic::RefUnwindSafe) {
-    for seed in seeds(count) {
-        if let Err(panic) = std::panic::catch_unwind(|| run(seed)) {
+pub(crate) fn for_seeds(count: u64, run: impl Fn(u64) + RefUnwindSafe) {
+    map_seeds(count, run);
+}
+
+/// Like [`for_seeds`], and asserts that loss rarely keeps the cluster from falling silent.
+pub(crate) fn for_lossy_seeds(count: u64, run: impl Fn(u64) -> Silence + RefUnwindSafe) {
+    let is_met = map_seeds(count, run).into_iter().map(|silence| silence == Silence::AfterLossEnded);
+    assert_rare("loss has kept the polls or probes from ending", 0.02, is_met);
+}
+
+fn map_seeds<T>(count: u64, run: impl Fn(u64) -> T + RefUnwindSafe) -> Vec<T> {
+    let run_and_report = |seed| {
+        std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|panic| {
             eprintln!("failing seed: {seed}");
-            std::panic::resume_unwind(panic);
-        }
-    }
+            std::panic::resume_unwind(panic)
+        })
+    };
+    seeds(count).map(run_and_report).collect()
 }
 
 /// Runs mixed operations on random nodes, with changing partitions, some of them one-way. `partitions` draws the number

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rumormill_core::{LwwMap, Value};
-use rumormill_sim::seeds::{is_full, reseed, seeds};
+use rumormill_sim::seeds::{are_default, assert_rare, is_full, reseed, seeds};
 
 use super::{
     BOARDS, Events, Fleet, GATEWAY, Jobs, KEYS, SENSORS, begin_power_down, delete, restart_all, start_fleet, update,
@@ -302,33 +302,14 @@ fn assert_blocked_only_by_missed_purges(outcome: Outcome, writers: usize) {
     assert!(unpurged <= shares_of_writers, "{unpurged} keys exceed the writers' shares of {shares_of_writers}");
 }
 
-/// Whether a search runs only the few fleets that `cargo test` runs by default.
-fn has_fixed_seeds() -> bool {
-    let is_varied = ["RUMORMILL_FIRST_SEED", "RUMORMILL_SEEDS"].iter().any(|name| std::env::var_os(name).is_some());
-    reseed(0) == 0 && !is_varied && !is_full()
-}
-
-/// How many of `runs` fleets may be blocked despite the reserve. Even at a rate of one in 300, which is more than
-/// `docs/results.md` measures, chance exceeds this in fewer than one of a million searches.
-fn blocked_by_chance_max(runs: usize) -> usize {
-    const RATE: f64 = 1.0 / 300.0;
-
-    // The chance of at least k blocked fleets is at most (runs choose k) · RATE^k.
-    let mut chance = 1.0;
-    for blocked in 0..runs {
-        chance *= (runs - blocked) as f64 / (blocked + 1) as f64 * RATE;
-        if chance < 1e-6 {
-            return blocked;
-        }
-    }
-    runs
-}
-
 fn assert_rarely_blocked(outcomes_with_reserve: &[Outcome]) {
-    let blocked = count_blocked(outcomes_with_reserve);
-    let runs = outcomes_with_reserve.len();
-    let allowed = if has_fixed_seeds() { 0 } else { blocked_by_chance_max(runs) };
-    assert!(blocked <= allowed, "{blocked} of {runs} fleets are blocked despite the guide's reserve");
+    // This ceiling is more than `docs/results.md` measures.
+    let is_blocked = outcomes_with_reserve.iter().map(|outcome| *outcome != Outcome::AcceptsKeys);
+    assert_rare("boards block each other despite the guide's reserve", 1.0 / 300.0, is_blocked);
+
+    if are_default() {
+        assert_eq!(count_blocked(outcomes_with_reserve), 0, "the default seeds block no fleet");
+    }
 }
 
 fn count_blocked(outcomes: &[Outcome]) -> usize {
@@ -351,9 +332,6 @@ fn an_emptied_store_accepts_keys_after_sleep_and_power_cuts() {
         if keeps_reserve {
             assert_blocked_only_by_missed_purges(outcome, writers);
             outcomes_with_reserve.push(outcome);
-        }
-        if outcome != Outcome::AcceptsKeys {
-            println!("Documented limit: the boards have filled their tables with different keys and tombstones");
         }
     }
 
@@ -400,7 +378,7 @@ fn a_fleet_that_is_blocked_without_a_missed_purge_is_not_excused() {
 }
 
 #[test]
-#[should_panic(expected = "9 of 180 fleets are blocked")]
+#[should_panic(expected = "9 of 180 trials meet a limit")]
 fn one_blocked_fleet_in_twenty_is_not_excused() {
     let mut outcomes = [Outcome::AcceptsKeys; 180];
     outcomes[..9].fill(Outcome::Overcommitted { unpurged: 0 });

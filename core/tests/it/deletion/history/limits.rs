@@ -40,6 +40,22 @@ pub(in crate::deletion) enum Span {
 }
 
 impl Limit {
+    pub(in crate::deletion) const ALL: [Self; 13] = [
+        Self::LateMessageOfDeadProcess,
+        Self::LateMessageOfLivePeer,
+        Self::UnsavedDeletion,
+        Self::PurgeBehindGap,
+        Self::ForgottenNewcomer,
+        Self::StaleFormerMember,
+        Self::WriteOfFormerMember,
+        Self::SlowWriteAfterPurge,
+        Self::DeletedValueBeatsOlderOne,
+        Self::UnknownWriteAfterPurge,
+        Self::NewerWriteLost,
+        Self::TiedWrites,
+        Self::NewerWriteOnItsWay,
+    ];
+
     /// The longest that the manual allows.
     pub(super) fn span(self) -> Span {
         match self {
@@ -56,7 +72,7 @@ impl Limit {
         }
     }
 
-    fn exists_in(self, protocol: Protocol) -> bool {
+    pub(in crate::deletion) fn exists_in(self, protocol: Protocol) -> bool {
         match self {
             Self::SlowWriteAfterPurge | Self::NewerWriteOnItsWay => true,
             // The plain map's watermark stops such a write.

@@ -26,11 +26,17 @@ impl World {
             }
             4 | 5 => self.cluster.heal(),
             6 | 7 => _ = self.cluster.with(seat, |process, now| process.member_mut().add_member(now, &id)),
-            8 => _ = self.cluster.with(seat, |process, now| process.member_mut().expel(now, &id)),
+            8 => self.expel(seat, &id),
             9 => *self.cluster.links_mut() = Links { delay: LATE, duplicates: 1.0, ..self.plan.links() },
             _ => {}
         }
         self.observe(seat);
+    }
+
+    /// Lets the process in `seat` remove a running member.
+    pub(super) fn expel(&mut self, seat: usize, id: &str) {
+        let _ = self.cluster.with(seat, |process, now| process.member_mut().expel(now, id));
+        self.expelled.insert(id.to_owned());
     }
 
     /// Half of the clocks lag, and most nodes start as a cluster of their own.

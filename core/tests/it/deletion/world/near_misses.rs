@@ -51,3 +51,33 @@ fn a_newcomer_is_forgotten_only_with_the_last_member_that_knows_it_and_until_all
     world.record_change_while_forgotten(0);
     assert!(!world.is_newcomer_forgotten);
 }
+
+#[test]
+fn a_member_may_be_left_out_only_while_it_has_missed_a_removal_and_the_readmission() {
+    let readmit = |world: &mut World| {
+        world.cluster.with(0, |process, now| process.member_mut().add_member(now, "n2")).unwrap();
+    };
+
+    // The first change of the members gives each view a new name.
+    let mut world = three_nodes();
+    world.expel(0, "n2");
+    readmit(&mut world);
+    world.run_for_ms(60_000);
+
+    world.cluster.partition(&[1, 2]);
+    world.change_an_item();
+    assert!(!world.may_purge_without(0, 1), "a partition alone");
+
+    world.expel(0, "n2");
+    assert!(!world.may_purge_without(0, 1), "the views differ");
+
+    readmit(&mut world);
+    world.cluster.heal();
+    world.cluster.partition(&[1]);
+    world.run_for_ms(60_000);
+    assert!(world.may_purge_without(0, 1));
+
+    world.cluster.heal();
+    world.run_for_ms(60_000);
+    assert!(!world.may_purge_without(0, 1), "the member has caught up");
+}

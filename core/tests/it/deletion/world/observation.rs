@@ -119,9 +119,24 @@ impl World {
         }
     }
 
-    /// A node does not wait for running nodes that it has removed, or has not met since it started alone.
+    /// A node does not wait for running nodes that it has removed, or has not met since it started alone. Nor does it
+    /// wait for a member that has missed both the removal and the readmission of a running node: their views have the
+    /// same name again, so the member's reports from earlier GC rounds count for the new ones.
+    pub(super) fn may_purge_without(&self, seat: usize, other: usize) -> bool {
+        let has_same_view = self.member(seat).gossip().view_name() == self.member(other).gossip().view_name();
+        let has_missed_readmission = |id: &String| self.membership_number(other, id) < self.membership_number(seat, id);
+
+        !self.knows(seat, other) || (has_same_view && self.expelled.iter().any(has_missed_readmission))
+    }
+
+    /// The version of the entry for `id` among the members of the process in `seat`.
+    fn membership_number(&self, seat: usize, id: &str) -> Option<u64> {
+        let replica = self.member(seat).replica();
+        Some(replica.store.members.number(replica.causality.members.find(id)?))
+    }
+
     fn record_purges_without_former_members(&mut self, seat: usize) {
-        let outsiders: Vec<usize> = self.running().filter(|other| !self.knows(seat, *other)).collect();
+        let outsiders: Vec<usize> = self.running().filter(|other| self.may_purge_without(seat, *other)).collect();
         let map = &self.cluster.node(seat).member().store().map;
         let own_mark_of = &|origin| mark_of(&self.cluster, seat, origin);
         let witness = Witness::without_input(seat, map.watermark().stamp_us, own_mark_of);

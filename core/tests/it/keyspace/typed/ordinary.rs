@@ -14,7 +14,7 @@ mod faults;
 
 use super::super::schedules::State;
 use super::*;
-use crate::support::{Rng, seeds};
+use crate::support::{Rng, assert_rare, seeds};
 use faults::ActiveFault;
 
 const SLOTS: usize = 240;
@@ -593,10 +593,6 @@ fn run_seeds(count: u64, scenario: Scenario) {
         }
     }
 
-    for _ in runs.iter().filter(|run| run.has_excused_lateness || run.has_excused_return) {
-        println!("Documented limit: overlapping faults have delayed an expiry or undone a deletion");
-    }
-
     let count = |is_reached: fn(&Coverage) -> bool| runs.iter().filter(|run| is_reached(run)).count();
     println!(
         "{scenario:?}: {} runs pass; {} filled the large set, {} restored entries, {} overflowed, \
@@ -611,6 +607,11 @@ fn run_seeds(count: u64, scenario: Scenario) {
     );
 
     assert!(failures.is_empty(), "{} seeds fail:\n{}", failures.len(), failures.join("\n"));
+
+    // Four in ten runs whose holes overflow undo a deletion. The other excuses need a coincidence.
+    let ceiling_of_returns = if scenario == Scenario::OverflowingHoles { 0.6 } else { 0.05 };
+    assert_rare("a typed key's deletion is undone", ceiling_of_returns, runs.iter().map(|run| run.has_excused_return));
+    assert_rare("a typed key expires late", 0.05, runs.iter().map(|run| run.has_excused_lateness));
 }
 
 #[test]
@@ -628,7 +629,7 @@ fn overlapping_faults_lose_no_key() {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn overflowing_holes_lose_no_key() {
-    run_seeds(6, Scenario::OverflowingHoles);
+    run_seeds(36, Scenario::OverflowingHoles);
 }
 
 #[test]
