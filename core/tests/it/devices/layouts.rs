@@ -1,7 +1,7 @@
 //! Sensors on a radio that reaches only their neighbours, with frames of 222 bytes and 20 % loss.
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Change, Config, Member, NodeIndex, Now, Standing, Value};
+use rumormill_core::{Change, Config, Member, NodeIndex, Now, Standing, UpdateError, Value};
 use rumormill_sim::{Cluster, Delay, Links, Speaker};
 
 use crate::support::{Rng, Silence, for_lossy_seeds, reseed, sample, seeds};
@@ -46,6 +46,12 @@ pub(crate) fn boot(radio: &mut Radio, at: usize) {
 
 pub(crate) fn update(radio: &mut Radio, at: usize, change: Change<'_>) {
     radio.with(at, |node, now| node.update(now, change)).unwrap();
+}
+
+/// Changes a key, unless the node refuses that because it has not caught up since its start.
+fn try_overwrite(radio: &mut Radio, at: usize, change: Change<'_>) {
+    let result = radio.with(at, |node, now| node.update(now, change));
+    assert!(matches!(result, Ok(_) | Err(UpdateError::NotCaughtUp)), "{result:?}");
 }
 
 /// Makes a change and runs for a minute. Returns the time until all running nodes had the change, in steps of 100 ms.
@@ -281,8 +287,8 @@ fn random_layouts_converge_and_go_quiet_despite_one_way_links_restarts_and_moves
                 }
                 1 | 2 => place(&mut radio, at, rng.below(nodes as u64) as usize, &mut rng),
                 3 => update(&mut radio, at, Change::Add(1)),
-                4 => update(&mut radio, at, Change::Write { key, value }),
-                5 => update(&mut radio, at, Change::Delete { key }),
+                4 => try_overwrite(&mut radio, at, Change::Write { key, value }),
+                5 => try_overwrite(&mut radio, at, Change::Delete { key }),
                 _ => {
                     update(&mut radio, at, Change::Broadcast(value));
                     kept.push((at, value));
