@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Times every request of docs/reference/maelstrom.md in a real process.
+"""Times every request of docs/node.md in a real process.
 
 Each request runs on a fresh node, with and without a disk, at a usual size N and at 10 N. The node
 first stores N entries of the request's data type. It then gets a pipelined batch of requests, and
@@ -28,7 +28,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-REFERENCE = ROOT / "docs/reference/maelstrom.md"
+REFERENCE = ROOT / "docs/node.md"
 SCALE = 10
 # The number of elements in a request that takes a list.
 LIST = 20

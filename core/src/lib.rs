@@ -17,7 +17,7 @@
 //!
 //! For a board with flash and a radio, start with `rumormill-device`, which adds a log and encryption. A board that
 //! sleeps needs [`Member::may_overwrite`] and [`Member::may_power_down`]. Turn off the default [features](#features) to
-//! save flash. `docs/guides/devices.md` in the repository is the guide.
+//! save flash. `docs/guides/embedding.md` in the repository is the guide.
 //!
 //! # Two nodes
 //!

@@ -1,6 +1,6 @@
 //! The node on a microcontroller. Lines go through a UART, time comes from SysTick, and all data is in static memory.
 //!
-//! This file is the whole driver around [`Node`]; board-specific code is in [`board`]. See `docs/guides/devices.md`.
+//! This file is the whole driver around [`Node`]; board-specific code is in [`board`]. See `docs/guides/embedding.md`.
 
 #![no_std]
 #![no_main]

@@ -1,4 +1,4 @@
-//! The line protocol (`docs/reference/maelstrom.md`) on a Unix socket. Replies are sent in request order.
+//! The line protocol (`docs/node.md`) on a Unix socket. Replies are sent in request order.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};

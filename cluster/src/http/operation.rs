@@ -117,7 +117,7 @@ fn with_probe_status(mut response: Response<Body>, is_ok: bool) -> Response<Body
     response
 }
 
-/// Executes requests of the line protocol (`docs/reference/maelstrom.md`), and returns the replies in request order.
+/// Executes requests of the line protocol (`docs/node.md`), and returns the replies in request order.
 pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Bytes) -> Reply {
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
     let lines: Vec<Bytes> = lines.take(LINES_MAX + 1).map(|line| body.slice_ref(line)).collect();

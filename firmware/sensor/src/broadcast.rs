@@ -1,6 +1,6 @@
 //! The smallest node: eight members share a set of integers over a radio, without flash or encryption.
 //!
-//! Each start adds one value. The node logs the size of its set whenever that changes. See `docs/guides/devices.md`.
+//! Each start adds one value. The node logs the size of its set whenever that changes. See `docs/guides/embedding.md`.
 
 #![no_std]
 #![no_main]

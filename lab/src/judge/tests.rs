@@ -157,7 +157,7 @@ fn acknowledged_changes_without_an_effect_are_a_mistake_in_every_workload() {
 
 #[test]
 fn docs_list_every_checker() {
-    let docs = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/lab/README.md")).unwrap();
+    let docs = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/lab.md")).unwrap();
     for checker in checkers() {
         assert!(docs.contains(&format!("| `{}` | ", checker.name)), "{}", checker.name);
     }

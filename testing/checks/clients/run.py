@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Sends the requests of docs/reference/maelstrom.md, and those of the file `cases` here, to the node and compares the answers.
+"""Sends the requests of docs/node.md, and those of the file `cases` here, to the node and compares the answers.
 
     testing/checks/clients/run.py            compares; the status is 1 when page and binary differ
     testing/checks/clients/run.py --write    writes the answers of the binary into page and file
@@ -19,7 +19,7 @@ import subprocess
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs/reference/maelstrom.md"
+PAGE = ROOT / "docs/node.md"
 CASES = ROOT / "testing/checks/clients/cases"
 BINARY = os.environ.get("RUMORMILL") or ROOT / "target/debug/rumormill"
 INIT = '{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}'
@@ -188,8 +188,8 @@ def main():
     if subprocess.run([ROOT / "benches/scripts/requests_cost.py", "--check"]).returncode:
         wrong.append("the benchmark does not time exactly the requests of the page")
     if wrong:
-        sys.exit("docs/reference/maelstrom.md and binary differ:\n" + "\n\n".join(wrong))
-    print(f"{examples} requests of docs/reference/maelstrom.md and its cases are answered as they say")
+        sys.exit("docs/node.md and binary differ:\n" + "\n\n".join(wrong))
+    print(f"{examples} requests of docs/node.md and its cases are answered as they say")
 
 
 main()

@@ -64,7 +64,7 @@ def main():
     wrong, compared = [], 0
     for path in PAGES:
         page = path.read_text()
-        known = node if path == ROOT / "docs/reference/maelstrom.md" else both
+        known = node if path == ROOT / "docs/node.md" else both
         said = []
         for names, values, *_ in rows(page, r"option \| default"):
             values = re.findall(r"`(.*?)`", values) or [""]

@@ -1,6 +1,6 @@
 """Boards, gateways, library nodes and services behind one interface, and a model of what their clusters must store.
 
-`board.rs` and `library.rs` read `broadcast`, `add`, `write` and `kv_delete` as docs/reference/maelstrom.md
+`board.rs` and `library.rs` read `broadcast`, `add`, `write` and `kv_delete` as docs/node.md
 defines them, and `show`. Each reply is one JSON object without an envelope. It has an `error`
 if the request was rejected.
 """

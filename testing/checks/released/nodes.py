@@ -75,7 +75,7 @@ class Node:
         return Failed(f"{self.name} {what}\n{log}".rstrip())
 
     def ask(self, body):
-        """The body of the reply to a request of docs/reference/maelstrom.md. A refusal for now is no reply yet."""
+        """The body of the reply to a request of docs/node.md. A refusal for now is no reply yet."""
         end = time.monotonic() + PATIENCE_S
         while True:
             self.asked += 1

@@ -1,4 +1,4 @@
-//! The rules and figures of `docs/guides/devices.md`, for diskless sensors on a radio.
+//! The rules and figures of `docs/guides/embedding.md`, for diskless sensors on a radio.
 
 use rumormill_core::storage::Limits;
 use rumormill_core::{Change, Config, Value, fixed_storage};

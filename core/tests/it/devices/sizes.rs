@@ -73,7 +73,7 @@ fn minimum_message_limits_match_the_documentation() {
     use rumormill_core::Strategy;
     use rumormill_core::storage::{Heap, Storage as _};
 
-    let page = include_str!("../../../../docs/guides/devices.md");
+    let page = include_str!("../../../../docs/guides/embedding.md");
     let row = |name: &str, limits| {
         let [rumor, relay] = Strategy::ALL.map(|strategy| Config { strategy, ..Config::default() });
         let lines = [rumor, relay].map(|config| config.min_message_bytes(&limits));
@@ -81,5 +81,5 @@ fn minimum_message_limits_match_the_documentation() {
         format!("| `{name}` | {} | {} | {} | {} |", lines[0], lines[1], compact[0], compact[1])
     };
     let rows = [row("Tiny", Tiny::LIMITS), row("Small", Small::LIMITS), row("Heap", Heap::LIMITS)];
-    assert!(rows.iter().all(|row| page.contains(row)), "docs/guides/devices.md should have\n{}", rows.join("\n"));
+    assert!(rows.iter().all(|row| page.contains(row)), "docs/guides/embedding.md should have\n{}", rows.join("\n"));
 }

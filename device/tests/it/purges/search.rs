@@ -15,7 +15,7 @@ const TURNS: usize = 100;
 /// Longer than any retry interval, by enough to outlast a series of lost frames.
 const RECOVERY_MS: u64 = 5 * MINUTE_MS;
 
-/// The reserve that `docs/guides/devices.md` asks for if no key is permanent.
+/// The reserve that `docs/guides/embedding.md` asks for if no key is permanent.
 const fn advised_reserve(writers: usize) -> usize {
     KEYS - KEYS / (writers + 1)
 }
