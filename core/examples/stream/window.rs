@@ -13,6 +13,49 @@
 //! | 12 | series |
 //! | 20 | number |
 //! | 32 | payload |
+//!
+//! For a larger payload, put the id and the payload into a string in `Sender::send` and `Stored::read`. With a
+//! `Device`, pass its `member()` to `Sender::resume`.
+//!
+//! A receiver returns each message once, including those of its own member. It returns the oldest stored message first,
+//! but a message that the network has delayed comes after later ones. `Message::missed` is exact while the receiver is
+//! fewer than 524,288 messages behind.
+//!
+//! # The size of the window
+//!
+//! Multiply a sender's highest rate by the longest time for which a receiver may be behind, add the largest burst, and
+//! round up to a power of two. That time is the receiver's absence plus the delay of delivery. For example, one message
+//! a minute, sleep of ten minutes and two minutes for delivery need a window of 16. These keys need no reserve.
+//!
+//! To change `WINDOW`, update all members together, and erase their data and their saved receivers.
+//!
+//! # Restarts
+//!
+//! To continue after a restart, save `Receiver::as_bytes` in memory that survives, such as an EEPROM, after you have
+//! acted on its messages. Restore it with `Receiver::from_bytes`. It takes 24 bytes per key. Bytes of all zeros stand
+//! for a new receiver, so clear that memory when you first program the board.
+//!
+//! | restart of | what it gets again or loses |
+//! |---|---|
+//! | a receiver that was saved | It gets again what it has returned since then, even if the node has no disk. |
+//! | a receiver that was not | It gets the current window again, and counts all earlier messages as missed. |
+//! | a sender, after `may_power_down` | Nothing is lost. |
+//! | a sender with a disk | It loses only messages that were not durable yet, which `Device::is_waiting` reports. |
+//! | all members, if none has a disk | Unread messages are lost uncounted. Later ones are returned or counted. |
+//!
+//! A diskless sender that restarts before `may_power_down` loses the messages that the members in its list did not
+//! have. It uses their numbers again, so no receiver counts them. If one of them has reached another member, and the
+//! sender has no wall clock, it can displace the new message with the same number.
+//!
+//! A series is named after its sender's incarnation. These cases remain, and a gateway with a disk prevents all of
+//! them:
+//!
+//! - A member returns with messages of an earlier series. Without wall clocks, they displace newer ones, and a receiver
+//!   that has not read those may not count them. **A message is returned twice** only if the receiver has read two
+//!   other series under its key since.
+//! - Without wall clocks, receivers skip new messages until their timestamps have caught up, if the sender continues
+//!   from an outdated copy of its series, or reuses the name of one of the last two. Two incarnations give the same
+//!   name if they differ by a multiple of `SERIES_COUNT`.
 
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::Storage;
