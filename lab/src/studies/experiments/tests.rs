@@ -1,4 +1,15 @@
-//! Compares the nodes' figures with the lab's in virtual time, within the tolerances of `docs/guides/experiments.md`.
+//! Compares the nodes' figures with the lab's in virtual time. With five default nodes, these tolerances hold:
+//!
+//! | the nodes report | difference from the lab |
+//! |---|---|
+//! | messages, broadcasts, writes, the counter's value | none |
+//! | `convergence_ms` | up to 0.3 s longer |
+//! | `convergence_ms_median`, `convergence_ms_max` | 1 s, 1.5 s |
+//! | `stale_reads`, an estimate | 15 % of all reads |
+//!
+//! The times differ because a node waits for acknowledgements, and the lab for a pause in a key's writes. Their
+//! tolerances do not hold for 25 nodes, where confirmations take longer. A report grants another program some slack on
+//! top, and calls `convergence_ms` right up to twice the lab's time.
 
 use clap::Parser as _;
 use rumormill::options::Options;
