@@ -18,7 +18,8 @@ use crate::warnings::Warnings;
 /// Output is flushed at this size, even in the middle of an input block.
 const FLUSH: usize = 256 << 10;
 
-/// How many times the final messages are sent to running peers at end of input.
+/// How many times the final messages are sent to running peers at end of input. The last time ignores a peer's window,
+/// and sends everything beyond its last digest.
 const FINAL_SENDS: usize = 5;
 
 /// A node with its input and output. The waiting for input and for the disk is in [`crate::threads`].
