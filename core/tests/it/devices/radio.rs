@@ -16,7 +16,7 @@ type Radio = Cluster<Speaker<Field>>;
 
 const FRAME_BYTES: usize = 222;
 const MINUTE_MS: u64 = 60_000;
-/// The interval that the guide recommends.
+/// A long interval, to compare with the default that the guide recommends.
 const RADIO_INTERVAL_MS: u32 = 5_000;
 
 fn links(loss: f64) -> Links {
