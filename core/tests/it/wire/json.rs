@@ -1,4 +1,4 @@
-//! Compares the golden vectors of `docs/internals/wire.md` with the messages that nodes write.
+//! Compares the golden vectors of `docs/internals/wire.md` and `golden.txt` with the messages that nodes write.
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Config, Node, Now, Strategy};
@@ -67,15 +67,8 @@ impl Driven {
     }
 }
 
-fn golden(name: &str) -> String {
-    let document = include_str!("../../../../docs/internals/wire.md");
-    let block = document.split(&format!("```golden {name}\n")).nth(1).expect("wire.md has a golden block of this name");
-    block.split("```").next().unwrap().to_owned()
-}
-
 fn assert_golden(name: &str, lines: &[String]) {
-    let written = lines.concat();
-    assert!(golden(name) == written, "docs/internals/wire.md, golden {name}, should be:\n{written}");
+    super::assert_golden(name, &lines.concat());
 }
 
 #[test]
