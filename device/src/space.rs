@@ -4,7 +4,7 @@
 //! released firmware fills its banks that far. A device cannot reject the changes that its peers have made concurrently,
 //! so those go into the margin. So does the growth from overwrites, which lengthen timestamps and leave gaps between dots.
 //!
-//! The sizes follow `docs/internals/records.md`. This module does no I/O.
+//! The sizes follow `docs/internals/storage.md`. This module does no I/O.
 
 use embedded_storage::nor_flash::NorFlash;
 use rumormill_core::causality::Entry;

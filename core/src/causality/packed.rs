@@ -2,7 +2,7 @@
 //!
 //! The layout is `tag | shape | arguments`. The two highest bits of the shape byte are the number of arguments. The
 //! other bits give the kind of each argument, two bits each, starting at the lowest. Integers are varints (LEB128),
-//! zigzag-encoded if signed; strings are length-prefixed. `docs/internals/records.md` specifies this encoding and the records
+//! zigzag-encoded if signed; strings are length-prefixed. `docs/internals/storage.md` specifies this encoding and the records
 //! that contain it.
 
 use super::{Arg, Entry, Tag};

@@ -1,4 +1,4 @@
-//! The on-disk record format, as specified in `docs/internals/records.md`.
+//! The on-disk record format, as specified in `docs/internals/storage.md`.
 //!
 //! A batch is a sequence of records, and a log is a sequence of batches. This module only encodes and decodes; it does
 //! not decide what is written.

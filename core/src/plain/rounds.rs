@@ -9,7 +9,7 @@
 //! A node that starts round r + 1 therefore has everything that any member had at the start of round r. A node that
 //! starts round r + 2 knows that *all* members have what it had at the start of round r, and that it has every write
 //! that a member made before receiving that data. A tombstone that existed at the start of round r can thus be purged
-//! at the start of round r + 2. See `docs/internals/plain-map.md` for the deletion rules.
+//! at the start of round r + 2. See `docs/internals/deletion.md` for the deletion rules.
 //!
 //! Like agreement, rounds are valid for one view and restart when the view changes.
 

@@ -1,4 +1,4 @@
-//! The documented limits that a search recognizes. docs/internals/plain-map.md describes them.
+//! The documented limits that a search recognizes. docs/internals/deletion.md describes them.
 //!
 //! In most, a write escapes a deletion: the members purge the tombstone, because nothing shows that the write can still
 //! arrive. The search marks such a write when it arrives, and from then on lets it survive. All other invariants still

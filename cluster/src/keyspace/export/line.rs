@@ -1,4 +1,4 @@
-//! The lines of a backup, as `docs/internals/backup.md` describes them, and the ids that order them.
+//! The lines of a backup, as `docs/internals/storage.md` describes them, and the ids that order them.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rumormill_core::Value;

@@ -2,7 +2,7 @@
 //!
 //! The node makes its first changes in a *tentative* row, which no message mentions, while it polls its peers
 //! (`gossip/confirm/restart.rs`). It then either publishes that row or moves the changes to the end of an earlier one.
-//! `docs/internals/plain-map.md` has the rules.
+//! `docs/internals/deletion.md` has the rules.
 
 use crate::causality::{Causality, Dot, Entry, RowId, WINDOW};
 use crate::engine::Engine;

@@ -227,7 +227,7 @@ fn waits_only_for_probes(radio: &mut Radio) -> bool {
     radio.is_converged() && !sources.is_empty() && are_all_distant
 }
 
-/// The rule of `docs/internals/rumor.md`: a link takes four unanswered messages per step, and two steps if it has worked.
+/// The rule of `gossip/peers/link.rs`: a link takes four unanswered messages per step, and two steps if it has worked.
 fn is_distant(peer: Standing) -> bool {
     peer.unanswered >= if peer.heard_ms.is_some() { 8 } else { 4 }
 }

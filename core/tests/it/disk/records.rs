@@ -1,4 +1,4 @@
-//! Compares the golden vectors of `docs/internals/records.md` with the batches that a node writes, and tests recovery
+//! Compares the golden vectors of `docs/internals/storage.md` with the batches that a node writes, and tests recovery
 //! from corrupt logs.
 
 use rumormill_core::storage::Heap;
@@ -46,7 +46,7 @@ fn written() -> Vec<(&'static str, Vec<u8>)> {
 
 #[test]
 fn batches_match_the_documentation() {
-    let page = include_str!("../../../../docs/internals/records.md");
+    let page = include_str!("../../../../docs/internals/storage.md");
     for (name, bytes) in written() {
         let hex: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let block = page.split("```golden ").skip(1).find_map(|block| block.strip_prefix(&format!("{name}\n")));

@@ -303,7 +303,7 @@ fn truncation_and_loss_cause_no_storm() {
         let without = worst(strategy, &[Rule::Window]);
         eprintln!("{strategy:?}: in the worst second {with:?}, {without:?} without the rule");
 
-        // The per-link limit of docs/internals/relay.md. Even messages split into six pieces stay below it.
+        // The per-link limit of docs/internals/gossip.md. Even messages split into six pieces stay below it.
         assert!(with.on_a_link <= 28 && with.from_a_node <= 4 * 28, "{strategy:?}: {with:?}");
         if strategy == Strategy::Rumor {
             assert!(without.from_a_node > 2 * with.from_a_node);

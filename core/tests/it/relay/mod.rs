@@ -307,7 +307,7 @@ fn offers_to_a_full_member_back_off() {
 }
 
 /// The limit on messages per second from a node to one peer, with T = 460 ms and a round trip of 200 ms.
-/// docs/internals/relay.md derives a bound of 28. At most 9 are observed.
+/// docs/internals/gossip.md derives a bound of 28. At most 9 are observed.
 const LINK_MAX: usize = 12;
 
 #[test]

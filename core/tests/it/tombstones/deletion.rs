@@ -1,5 +1,5 @@
 //! Deleted keys stay deleted, and their tombstones are purged once no member needs them. Each rule of
-//! `docs/internals/plain-map.md` is also disabled once, to show why it is needed.
+//! `docs/internals/deletion.md` is also disabled once, to show why it is needed.
 
 use rumormill_core::gossip::Rule;
 use rumormill_core::replicated::{GcWatermark, Replica};
