@@ -14,16 +14,16 @@
 //!    differ.
 //!
 //! After a false frontier, each node may permanently miss entries of the other, because a node is not sent entries that
-//! it is believed to store. docs/internals/attacks.md lists this attack.
+//! it is believed to store. core/tests/it/faults/attacks.rs tests this attack.
 //!
 //! In the keyspace the digest omits the values of string keys. After an alteration, the third invariant therefore
 //! ignores different values under an equal string key and timestamp.
 //!
 //! The third invariant applies only if no node rejected an entry because a table was full. The nodes need not *know*
-//! that their states are equal: after some of the attacks in docs/internals/attacks.md, a node distrusts a peer's agreement until
-//! the peer restarts. The two therefore need not be settled or silent. The false claim that all members have a node's
-//! state causes divergence only when a third node is unreachable; with two nodes, the subject of the claim knows that
-//! it is false and keeps sending.
+//! that their states are equal: after some attacks, a node distrusts a peer's agreement until the peer restarts. The
+//! two therefore need not be settled or silent. The false claim that all members have a node's state causes divergence
+//! only when a third node is unreachable; with two nodes, the subject of the claim knows that it is false and keeps
+//! sending.
 
 mod claims;
 mod script;

@@ -1,5 +1,7 @@
-//! Attacks by a malicious member, and the limits on their effects. Each row of docs/internals/attacks.md has a test
-//! here. The file is long because it mirrors that single page.
+//! Attacks by a malicious member. Each test states the effect of one attack, and its bound.
+//! docs/operating/security.md#malicious-members has the promises. Further attacks are tested with their subjects: a
+//! false skip in `one_node.rs`, future timestamps in `clocks.rs`, unlimited values in `cluster.rs`, and forged
+//! membership changes in `membership/mod.rs`.
 
 use rumormill_core::config::INCARNATION_MAX;
 use rumormill_core::gossip::Rule;
@@ -30,25 +32,6 @@ fn cluster(strategy: Strategy, nodes: usize) -> Sim {
     Sim::with_limits(nodes, 7, CALM, config, Limits { rows: 256, ..limits(nodes) })
 }
 
-#[test]
-fn each_documented_attack_has_a_test() {
-    let read = |path: &str| std::fs::read_to_string(crate::support::repository().join(path)).unwrap();
-    let sources = ["faults/attacks", "faults/clocks", "faults/one_node", "faults/cluster", "membership/mod"]
-        .map(|name| read(&format!("core/tests/it/{name}.rs")))
-        .concat();
-
-    let table = read("docs/internals/attacks.md");
-    let rows: Vec<&str> =
-        table.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| attack")).collect();
-    assert!(rows.len() >= 18, "{} rows", rows.len());
-
-    for row in rows {
-        let last = row.trim_end_matches(" |").rsplit(" | ").next().unwrap();
-        let name = last.split('`').nth(1).unwrap_or_else(|| panic!("the row should name a test: {row}"));
-        assert!(sources.contains(&format!("fn {name}()")), "no such test: {name}");
-    }
-}
-
 /// Delivers a message forged in a member's name. `body` is the text after the type.
 fn forge(sim: &mut Sim, src: usize, dest: usize, body: &str) {
     let line = format!(r#"{{"src":"n{src}","dest":"n{dest}","body":{{"type":"gossip",{body}}}}}"#);
@@ -64,6 +47,9 @@ fn hex_view(sim: &Sim, at: usize) -> String {
     format!("{:016x}", sim.node(at).gossip().view_name())
 }
 
+/// A member keeps claiming higher incarnations of the victim. The victim bumps its incarnation each time, and uses a
+/// row if it then writes: immediately, after 1 s, and then with a backoff of up to 5 min. Other nodes keep their row
+/// quotas. A diskless device that has made no change polls its peers again instead.
 #[test]
 fn inflated_incarnations_trigger_bumps_with_backoff() {
     for strategy in Strategy::ALL {
@@ -93,6 +79,8 @@ fn inflated_incarnations_trigger_bumps_with_backoff() {
     }
 }
 
+/// After a forged incarnation of a third member, its real messages count as outdated, and only their data is merged.
+/// That lasts until it bumps its incarnation, half a second after its next message.
 #[test]
 fn a_forged_incarnation_delays_its_node_but_loses_nothing() {
     for strategy in Strategy::ALL {
@@ -114,6 +102,9 @@ fn a_forged_incarnation_delays_its_node_but_loses_nothing() {
     }
 }
 
+/// An incarnation or epoch over 100 years ahead is refused and counted in headers and digests. Numbers below 2^40 are
+/// counts, not times. Entries for such an epoch are still merged. No bump can then exceed it, so a second forgery that
+/// needs a bump stops the victim's writes, without a bound.
 #[test]
 fn an_impossible_incarnation_is_rejected() {
     for strategy in Strategy::ALL {
@@ -139,6 +130,8 @@ fn an_impossible_incarnation_is_rejected() {
     }
 }
 
+/// A device without a wall clock cannot refuse the maximum incarnation, and its driver then stops it. This attack has
+/// no bound.
 #[test]
 fn the_maximum_incarnation_exhausts_a_clockless_devices_name() {
     let mut one = joined(100, Strategy::Rumor);
@@ -147,6 +140,8 @@ fn the_maximum_incarnation_exhausts_a_clockless_devices_name() {
     assert_eq!(one.incarnation(), 100);
 }
 
+/// If the digest matches the false skip, nodes consider the row complete. Its author bumps its incarnation once, and a
+/// repair delivers its changes.
 #[test]
 fn a_row_skipped_to_its_end_costs_a_bump_but_no_data() {
     for strategy in Strategy::ALL {
@@ -182,6 +177,7 @@ fn a_row_skipped_to_its_end_costs_a_bump_but_no_data() {
     }
 }
 
+/// Nodes request the invented rows of a digest, with a backoff of up to 30 s, but allocate none.
 #[test]
 fn rows_that_are_only_listed_use_no_capacity() {
     for strategy in Strategy::ALL {
@@ -208,6 +204,7 @@ fn rows_that_are_only_listed_use_no_capacity() {
     }
 }
 
+/// Entries and frontiers for the victim's own row make it bump its incarnation. Its data is unchanged.
 #[test]
 fn claims_on_own_cells_and_dots_are_ignored() {
     for strategy in Strategy::ALL {
@@ -242,6 +239,8 @@ fn counter_with_a_liar(strategy: Strategy) -> Sim {
     sim
 }
 
+/// A forged total for another member counts, so additions can then overflow (error 12). The author abandons the row, so
+/// all sums agree.
 #[test]
 fn a_forged_counter_value_counts_without_divergence() {
     for strategy in Strategy::ALL {
@@ -279,6 +278,7 @@ fn a_forged_counter_value_counts_without_divergence() {
     }
 }
 
+/// A forged total for a later epoch of another member counts, and the next bump of that member exceeds the epoch.
 #[test]
 fn a_bump_exceeds_an_epoch_that_only_a_counter_names() {
     for strategy in Strategy::ALL {
@@ -302,6 +302,8 @@ fn a_bump_exceeds_an_epoch_that_only_a_counter_names() {
     }
 }
 
+/// Sums differ temporarily. The victim's bumps back off as for inflated incarnations, and three nodes send at most 40
+/// messages per second.
 #[test]
 fn repeated_forged_counter_values_cause_no_storm() {
     for strategy in Strategy::ALL {
@@ -330,6 +332,7 @@ fn repeated_forged_counter_values_cause_no_storm() {
     }
 }
 
+/// A forged "all agree" for the victim's state and view is believed until any member's next change or incarnation.
 #[test]
 fn a_false_convergence_claim_lasts_until_the_next_change() {
     for strategy in Strategy::ALL {
@@ -390,6 +393,7 @@ fn a_convergence_claim_for_another_state_or_view_is_ignored() {
     }
 }
 
+/// A member that keeps requesting everything gets 64 KiB unacknowledged per incarnation, and then only headers.
 #[test]
 fn repeated_full_requests_are_limited_to_one_window() {
     for strategy in Strategy::ALL {
@@ -420,6 +424,7 @@ fn repeated_full_requests_are_limited_to_one_window() {
     }
 }
 
+/// Long lines of rows, chunks and random dots cost O(line length · log state). Unused rows are released.
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn long_hostile_lines_change_no_more_than_they_carry() {
@@ -459,6 +464,7 @@ fn long_hostile_lines_change_no_more_than_they_carry() {
     assert_eq!(one.values(), values + 200_000);
 }
 
+/// Timestamps over 100 years ahead are refused and counted.
 #[test]
 fn impossible_timestamps_are_deferred_without_blocking_others() {
     let mut one = One::new(config(100, Strategy::Rumor), &[]);
@@ -480,6 +486,8 @@ fn impossible_timestamps_are_deferred_without_blocking_others() {
     assert_eq!(one.node().store().set.len(), 1);
 }
 
+/// With a false `floor` or `cut`, tombstones are purged early, or late messages from dead processes are ignored. New
+/// writes of live members are accepted regardless of their timestamps, and old ones are deleted again.
 #[test]
 fn a_forged_floor_deletes_no_writes_of_a_live_process() {
     let mut one = One::new(config(100, Strategy::Rumor), &[]);
@@ -502,6 +510,7 @@ fn a_forged_floor_deletes_no_writes_of_a_live_process() {
     assert_eq!(one.ask(r#""type":"write","key":"mine","value":1"#)["type"], "write_ok");
 }
 
+/// The device then rejects writes, but its set and counter still work. This attack has no bound.
 #[test]
 fn the_maximum_timestamp_stops_a_clockless_devices_writes() {
     let mut one = joined(100, Strategy::Rumor);
@@ -517,6 +526,7 @@ fn the_maximum_timestamp_stops_a_clockless_devices_writes() {
     assert_eq!(one.ask(r#""type":"broadcast","message":1"#)["type"], "broadcast_ok");
 }
 
+/// Incarnations of non-members are only counted.
 #[test]
 fn listed_incarnations_of_strangers_add_no_members() {
     for strategy in Strategy::ALL {
@@ -534,6 +544,7 @@ fn listed_incarnations_of_strangers_add_no_members() {
     }
 }
 
+/// Replayed messages are merged without effect, and get one answer per half second.
 #[test]
 fn replays_of_an_older_incarnation_are_merged_but_not_trusted() {
     for strategy in Strategy::ALL {
@@ -570,6 +581,9 @@ fn replays_of_an_older_incarnation_are_merged_but_not_trusted() {
     }
 }
 
+/// After the maximum `ord`, `msg_id` or `turn` in a member's name, its later reports of view and capacity are ignored,
+/// and a forged `refuses` 2 stops the receiver's writes. That lasts until the member's next incarnation. Data is still
+/// merged.
 #[test]
 fn maximum_values_in_a_forged_header_lose_nothing() {
     for strategy in Strategy::ALL {
@@ -610,6 +624,7 @@ fn maximum_values_in_a_forged_header_lose_nothing() {
     }
 }
 
+/// Changes wait for a relay's announced flush for at most four intervals.
 #[test]
 fn a_flush_announced_in_fifty_days_is_not_waited_for() {
     let mut one = One::new(config(100, Strategy::Relay), &[]);
@@ -651,6 +666,13 @@ fn a_flush_announced_in_fifty_days_is_not_waited_for() {
     assert!(ms < 4 * 460, "{ms} ms");
 }
 
+/// Each process outbids the other's incarnation, with the backoff of inflated incarnations. Nothing that was
+/// acknowledged and sent is lost.
+///
+/// Two diskless devices with one name can lose confirmed additions, without a bound. Each takes the other's incarnation
+/// for that of its own earlier start, so both can continue one row, and the counter keeps only the larger of their
+/// totals. Unless both take the same incarnation, one of them then counts a bump after `may_overwrite`, as
+/// `devices/stale_starts.rs` tests.
 #[test]
 fn two_processes_with_one_name_neither_race_nor_lose_data() {
     for strategy in Strategy::ALL {
@@ -707,6 +729,7 @@ fn two_processes_with_one_name_need_incarnation_bumps() {
     assert!(!bumps(&[Rule::HigherSession]));
 }
 
+/// All nodes end up with both entries, within 100 messages. The author abandons the row.
 #[test]
 fn a_conflicting_entry_under_a_used_dot_still_converges() {
     for strategy in Strategy::ALL {
@@ -796,6 +819,9 @@ fn a_node_that_has_recently_refused_an_entry_is_still_repaired() {
     }
 }
 
+/// All nodes keep one of the two values, as after any overwrite, and their hashes decide which. In the keyspace this
+/// holds only for integer keys. The digest omits the value of every other entry, including fields, counters and scores,
+/// so nodes keep different ones until the key is written again. `fuzz/src/altered.rs` tests the keyspace.
 #[test]
 fn two_values_under_one_dot_and_timestamp_converge() {
     for (strategy, forged) in each_strategy_with(0..8) {
@@ -815,6 +841,7 @@ fn two_values_under_one_dot_and_timestamp_converge() {
     }
 }
 
+/// The changes are withheld until the member has sent its vector twice.
 #[test]
 fn changes_reach_a_member_falsely_reported_to_have_them() {
     for strategy in Strategy::ALL {

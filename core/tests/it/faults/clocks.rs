@@ -110,6 +110,8 @@ fn a_clock_jump_does_not_affect_other_nodes() {
     }
 }
 
+/// A write with a future timestamp beats the writes of nodes that have not seen it, but any node that has can overwrite
+/// it. Clocks advance by at most `--max-clock-ahead-ms`.
 #[test]
 fn a_future_dated_key_can_be_rewritten_and_deleted_repeatedly() {
     let mut one = One::new(config(100, Strategy::Rumor), &[]);

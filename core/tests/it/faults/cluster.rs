@@ -352,6 +352,8 @@ fn a_suspension_is_not_an_rtt_sample() {
     assert!(with < without + 15_000 / 8);
 }
 
+/// A member that sends unlimited values fills the tables up to their capacities. Refused values are retried with
+/// backoff.
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn offers_to_a_full_node_back_off() {

@@ -375,6 +375,7 @@ fn a_digest_allocates_no_rows() {
     assert_eq!(one.rows(), 2);
 }
 
+/// A skip beyond another member's writes has no effect, because a skip counts only as far as the sender's digest.
 #[test]
 fn a_skip_to_the_end_of_a_row_is_not_trusted() {
     for strategy in Strategy::ALL {
