@@ -1,4 +1,4 @@
-# The three nodes of ../statefulset with a port for Sentinel clients. See docs/guides/redis-failover.md.
+# The three nodes of ../statefulset with a port for Sentinel clients. See docs/operating/kubernetes.md.
 #     deploy/new-secrets deploy/statefulset && kubectl apply -k deploy/redis-primary
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
