@@ -45,9 +45,11 @@
 //! hexadecimal digits can; see [`Builder::secret`].
 //!
 //! In production, the options usually come from the environment: see [`Node::from_env`]. A cluster can also include
-//! standalone `rumormill-net` nodes, which see the same data. `examples/` has seven axum services: a rate limiter,
-//! service discovery, feature flags, work sharded by key, a search index, orders that survive a crash, and a graceful
-//! shutdown.
+//! standalone `rumormill-net` nodes, which see the same data. If those serve Redis clients in their default mode, every
+//! member's writes need a majority, and fail with [`Error::NoMajority`] without one.
+//!
+//! `examples/` has seven axum services: a rate limiter, service discovery, feature flags, work sharded by key, a search
+//! index, orders that survive a crash, and a graceful shutdown.
 //!
 //! # Guarantees
 //!
@@ -125,7 +127,7 @@
 //! your own TLS code if you use rustls's default, `aws-lc-rs`, while this crate enables `ring`. Use one provider for both:
 //!
 //! ```toml
-//! rumormill-cluster = { version = "0.1", default-features = false, features = ["aws-lc-rs"] }
+//! rumormill-cluster = { version = "0.2", default-features = false, features = ["aws-lc-rs"] }
 //! ```
 //!
 //! Alternatively, call `CryptoProvider::install_default` at the start of `main`. This crate neither uses nor sets the

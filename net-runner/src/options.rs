@@ -79,7 +79,7 @@ const SECTIONS: [(&str, &[&str]); 8] = [
 const RARE: [&str; 2] = ["Debugging", "Maelstrom interface (the unnamed set and counter, /store and /lines)"];
 
 /// Help for the options of the `rumormill` program that have another meaning or default in the service, by id.
-const SERVICE_HELP: [(&str, &str); 12] = [
+const SERVICE_HELP: [(&str, &str); 13] = [
     (
         "data_dir",
         "Data directory, in which acknowledged writes survive a crash or power cut. --data-dir off keeps the data in \
@@ -92,10 +92,11 @@ const SERVICE_HELP: [(&str, &str); 12] = [
         "Time between two gossip rounds, or between two flushes with strategy relay, 1 to 60000 [default: set by \
          --profile]",
     ),
+    ("feature_level", "The protocol between the nodes. The only value is 2, the keyspace [default: 2]"),
     (
-        "feature_level",
-        "The protocol between the nodes. The only value is 2, the keyspace. A cluster that is held below level 2 must \
-         switch to it on version 0.1.12 first [default: 2]",
+        "max_nodes",
+        "Maximum number of members, 1 to 1048576. --forget-after raises it to at least 65536 [default: large 256, \
+         small 32, tiny 8]",
     ),
     ("max_rows", "Has no effect, because the service's version vector grows on demand"),
     (

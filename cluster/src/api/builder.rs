@@ -215,15 +215,15 @@ impl Builder {
         self.set("MAX_MEMORY", size.to_string())
     }
 
-    /// Which map entries a write deletes, on all members, when the store is 90 % full. Use the same policy on all
-    /// members. Counters without a TTL and sets are never evicted.
+    /// Which keys and map entries a write deletes, on all members, when the store is 90 % full. Use the same policy on
+    /// all members. A named [`Set`](crate::Set) is never evicted, and of a [`Counter`](crate::Counter) only its window.
     ///
     /// | Policy | Deletes |
     /// |---|---|
     /// | `noeviction` (the default) | nothing: a write that does not fit fails with [`Error::Full`] |
     /// | `allkeys-lru` | the entries that no member has read or written for the longest time |
     /// | `volatile-lru` | the same, among the entries with a TTL |
-    /// | `volatile-ttl` | the older entries and counters that expire first |
+    /// | `volatile-ttl` | the older entries and windows of counters that expire first |
     ///
     /// [`Map::get`](crate::Map::get) and [`Map::get_bytes`](crate::Map::get_bytes) count as reads; iterating and
     /// watching do not.
@@ -235,8 +235,7 @@ impl Builder {
         /// Makes [`Node::joined`] wait until this many members have been connected since the start, including this
         /// node. The default is 1.
         expect_members(members: usize) = "EXPECT_MEMBERS";
-        /// The protocol between the nodes. The only value is 2, the keyspace, which is the default. With 0 or 1 the node
-        /// does not start: a cluster that is held below level 2 must switch to it on version 0.1.12 first.
+        /// The protocol between the nodes. The only value is 2, the keyspace, which is the default.
         feature_level(level: u8) = "FEATURE_LEVEL";
         /// The number of peers per round of the `rumor` strategy.
         fanout(peers: usize) = "FANOUT";
