@@ -4,6 +4,7 @@
 |---|---|
 | `sh` | runs it. `COMMAND  # prints TEXT` checks the output, and `# soon prints TEXT` retries until it matches |
 | `text` or `json`, directly after `sh` | compares it with that block's whole output |
+| `client`, in docs/node.md | nothing, because testing/checks/clients plays that conversation |
 | any other language | needs `file`, `append` or `from` |
 
 In expected output, `…` matches anything. A comment `<!-- check: A, B -->` before a block takes these directives:
@@ -24,6 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
+CONVERSATIONS_PAGE = ROOT / "docs/node.md"
 LEVELS = ["gate", "campaign", "build"]
 FENCED = re.compile(r"((?:^ *<!--.*-->\n)*)^ *(```+|~~~+)(.*)\n((?s:.*?))^ *\2\n", re.M)
 DIRECTIVE = re.compile(r"(campaign|build)|(run by|file|append|from) (\S+)")
@@ -124,6 +126,8 @@ def script(page: Path, level: str) -> str:
     """Returns the commands of the blocks up to `level`. Blocks of all levels are validated."""
     commands = ""
     for block in blocks(page.read_text()):
+        if block.language == "client" and page.resolve() == CONVERSATIONS_PAGE:
+            continue
         try:
             needed, text = translate(block)
         except PageError as error:

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Runs the commands of the README, docs/start.md and the guides, and compares their documented output.
+"""Runs the commands of the README, docs/node.md, docs/start.md and the guides, and compares their output.
 
 Each page runs in one shell, in a scratch folder that links the folders of the repository. pages.py describes how a page
 marks its blocks. Each level includes the previous one:
 
     gate       needs the debug programs and examples, curl, openssl and redis-cli
-    campaign   also needs haproxy, nutcracker, redis-server, PyPI and crates.io, and Go, Node.js and a JDK for
+    campaign   also needs haproxy, redis-server, PyPI and crates.io, and Go, Node.js and a JDK for
                templates.sh, which tests the lab's starter nodes
     build      really installs and builds; also needs qemu-system-arm and cargo-fuzz
 
@@ -28,7 +28,7 @@ from pathlib import Path
 
 from pages import LEVELS, ROOT, PageError, script
 
-PAGES = ["README.md", "firmware/README.md", "docs/start.md", "docs/guides/*.md"]
+PAGES = ["README.md", "firmware/README.md", "docs/node.md", "docs/start.md", "docs/guides/*.md"]
 HERE = Path(__file__).resolve().parent
 PAGE_TIMEOUT_S = {"gate": 180, "campaign": 1_800, "build": 7_200}
 # A command may be waiting for a program that is still being compiled.
