@@ -166,7 +166,7 @@ enum Channel {
     Slow,
 }
 
-/// Prints the table for `docs/results.md`.
+/// Prints the figures for `docs/results.md`.
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn every_waking_ends_with_loss_and_on_a_slow_channel() {

@@ -386,7 +386,7 @@ fn one_blocked_fleet_in_twenty_is_not_excused() {
     assert_rarely_blocked(&outcomes);
 }
 
-/// Prints the table for `docs/results.md`.
+/// Prints the figures for `docs/results.md`.
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_reserve_of_keys_keeps_boards_from_blocking_each_other() {

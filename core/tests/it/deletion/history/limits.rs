@@ -1,4 +1,4 @@
-//! Recognizes the documented limits by their causes. `docs/concepts/deletion.md` lists the cases.
+//! Recognizes the documented limits by their causes. `docs/guarantees.md#limits` lists the cases.
 //!
 //! Every limit needs a purge: some node's watermark must have reached the value that is lost, or the deletion of the
 //! value that returns. A run that has purged nothing therefore has no excuse.

@@ -1,4 +1,4 @@
-//! The table of concurrent commands in `docs/concepts/consistency.md`.
+//! The table of concurrent commands in `docs/guarantees.md#concurrent-commands`.
 
 use super::*;
 

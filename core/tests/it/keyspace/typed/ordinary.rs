@@ -7,7 +7,7 @@
 //! writes.
 //!
 //! A lost key is never excused. A transaction can reach a client's new node in two steps, so the rest of a hash has
-//! `LATENESS_MS` to arrive. If faults overlap, two more limits of `docs/concepts/deletion.md` apply to single keys: see
+//! `LATENESS_MS` to arrive. If faults overlap, two more limits of `docs/guarantees.md#limits` apply to single keys: see
 //! `World::uncounted` and `Session::may_return`.
 
 mod faults;
