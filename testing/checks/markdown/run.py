@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""Checks every page: no line is longer than 100 columns, and every link inside the repository has a target. Pages that sources name
-have to exist too, with their anchors. A headline figure in the README is the text of a link to the measurements or
+"""Checks every page: no line is longer than 100 columns, and every link inside the repository has a target. Pages that any tracked
+file names, as in an error message, `--help`, rustdoc or a manifest, have to exist too, with their anchors. A headline figure in the README is the text of a link to the measurements or
 the experiments, and the linked section must contain that text.
 
     testing/checks/markdown/run.py [PAGE…]          the status is 1 when something is wrong
@@ -29,6 +29,8 @@ RULE = re.compile(r"\s{0,3}([-*_=])(\s*\1){2,}\s*$")
 WORD = re.compile(r"(?:(`+)(?:(?!\1).)*?\1|\S)+", re.S)
 # A unit stays on the line of its number.
 UNIT = re.compile(r"(s|ms|µs|ns|%|min|h|bytes|[kKMG]i?B)[.,;:)]*$")
+# A path from the root, after any `../`. Maelstrom's pages are in its folder `doc`, and a URL belongs to another site.
+MENTION = re.compile(r"(?<![\w./-])(?:/?\.\./)*((?!doc/)(?:[\w-]+/)*\w[\w-]*\.md\b(?:#[\w-]+)?|docs/[\w/-]*\w(?:\.(?:svg|png))?)")
 # Words that would be markup at the beginning of a line.
 MARKUP = re.compile(r"([-*+]|\d{1,9}[.)]|#{1,6}|>.*|\|.*|<.*|=+|-{2,}|~~~.*|```.*)$")
 
@@ -177,14 +179,30 @@ def dead_links(page):
             yield target
 
 
+def mentions(text):
+    """Pairs of a line number and a page, plot or folder of the manual that a text names, with its anchor."""
+    for number, line in enumerate(text.split("\n"), 1):
+        for match in MENTION.finditer(line):
+            yield number, match[1]
+
+
 def gone_pages():
-    """Places in the sources that name a page or an anchor which does not exist."""
-    found = subprocess.run(["git", "grep", "-noE", r"docs/[A-Za-z0-9/_-]+\.md(#[a-z0-9_-]+)?", "--", ":!*.md", ":!testing/checks/released/0.*"], cwd=ROOT, capture_output=True, text=True).stdout
-    for line in found.splitlines():
-        file, number, link = line.split(":")
-        page, _, anchor = link.partition("#")
-        if not (ROOT / page).exists() or anchor and anchor not in anchors(ROOT / page):
-            yield f"{file}:{number}: there is no {link}"
+    """Places outside links that name a page or an anchor which does not exist: messages, help, comments and code."""
+    listed = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, text=True)
+    for name in listed.split("\0"):
+        file = ROOT / name
+        if not file.is_file() or name.startswith("testing/checks/released/0.") or file == pathlib.Path(__file__).resolve():
+            continue
+        text = file.read_text(errors="replace")
+        if file.suffix == ".md":
+            # dead_links checks these, from the page's own folder.
+            text = re.sub(r"\]\([^)\s]*", "](", text)
+        for number, link in mentions(text):
+            path, _, anchor = link.partition("#")
+            # A crate's own README is named from its folder.
+            found = [page for page in (ROOT / path, file.parent / path) if page.exists()]
+            if not any(not anchor or page.is_file() and anchor in anchors(page) for page in found):
+                yield f"{name}:{number}: there is no {link}"
 
 
 def stale_headlines():
@@ -229,7 +247,20 @@ SAMPLES = [
 ]
 
 
+MENTION_SAMPLES = [
+    ("see docs/node.md#no-reply.", ["docs/node.md#no-reply"]),
+    ("`ARCHITECTURE.md` and testing/README.md#the-soak", ["ARCHITECTURE.md", "testing/README.md#the-soak"]),
+    ('include_str!("../../docs/start.md"), "/../docs/node.md"', ["docs/start.md", "docs/node.md"]),
+    ("--plot docs/plots/scale.svg, in docs/internals.", ["docs/plots/scale.svg", "docs/internals"]),
+    ("https://example.com/docs/a.md, Maelstrom's doc/workloads.md, *.md", []),
+]
+
+
 def test():
+    for text, expected in MENTION_SAMPLES:
+        found = [link for _, link in mentions(text)]
+        if found != expected:
+            sys.exit(f"{text!r}\nnames   {found!r}\nand not {expected!r}")
     for before, after in SAMPLES:
         fixed = "\n".join(fix(before.split("\n")))
         if fixed != after or "\n".join(fix(fixed.split("\n"))) != after:
