@@ -22,7 +22,7 @@ PROGRAMS = pathlib.Path(os.environ.get("PROGRAMS") or ROOT / "target/debug")
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "s": 1000}
 # Options of other programs, and of ours those that `--help` does not show.
-OTHERS = {"--shard", "--release", "--test", "--manifest-path", "--max-txn-length", "--max-writes-per-key"}
+OTHERS = {"--shard", "--stream", "--release", "--test", "--manifest-path", "--max-txn-length", "--max-writes-per-key"}
 TABLE = r"^\| {} \|.*\n\|---.*\n((?:\|.*\n)+)"
 
 
@@ -71,7 +71,9 @@ def main():
             # A default in words need not stand on the page.
             is_right = lambda name, value: known.get(name) == value or not value and " " in known.get(name, "")
             said += [(name, value, is_right(name, value)) for name, value in zip(re.findall(r"`(--[a-z-]+)", names), values)]
-        for text, unit, name in re.findall(r"(\d[\d,]*) ?(KiB|MiB|s)?\b[^\d|()]{0,40}\(`(--[a-z-]+)`", " ".join(page.split())):
+        # A number in a heading, such as a version, is no default.
+        prose = " ".join(re.sub(r"^#+ .*", "|", page, flags=re.M).split())
+        for text, unit, name in re.findall(r"(\d[\d,]*) ?(KiB|MiB|s)?\b[^\d|()]{0,40}\(`(--[a-z-]+)`", prose):
             numbers = map(number, re.findall(r"\d[\d,]*", known.get(name, "").split(",")[0]))
             said.append((name, f"{text} {unit}".strip(), number(text, unit) in numbers))
         for profile, interval, *_ in rows(page, r"profile \| T"):
