@@ -83,7 +83,9 @@ def main():
         compared += len(said)
         wrong += [f"{path.name}: {name} is {value!r}, and the program says {known.get(name)!r}" for name, value, right in said if not right]
         used = set(re.findall(r"`(--[a-z][a-z-]*[a-z])(?=[ =`\[])", re.sub(r"^```.*?^```", "", page, flags=re.S | re.M)))
-        wrong += [f"{path.name}: no program has the option {name}" for name in sorted(used - options)]
+        # The changelog has to name the options that are gone.
+        if path != ROOT / "CHANGELOG.md":
+            wrong += [f"{path.name}: no program has the option {name}" for name in sorted(used - options)]
     if wrong or not compared:
         sys.exit("\n".join(wrong) or "no defaults found")
     print(f"{compared} defaults on the pages are those of the programs")
