@@ -1,4 +1,4 @@
-//! Decides whether the violations of a simulated run are documented limits. testing/README.md lists the limits.
+//! Decides whether the violations of a simulated run are documented limits. docs/guarantees.md lists the limits.
 //!
 //! The soak does not report such a run, so an excuse that is wider than its cause hides faults.
 
