@@ -11,14 +11,15 @@ fn ttl_keys_cycle_through_a_small_store_with_a_member_down() {
 
         // The peak number of slots in use in the first and the second half of the run.
         let mut peaks = [0; 2];
-        for key in 0..6_000 {
+        for key in 0..12_000 {
             sim.put(key as usize % 2, key, Some(200));
             sim.run_for_ms(10);
-            let peak = &mut peaks[key as usize / 3_000];
+            let peak = &mut peaks[key as usize / 6_000];
             *peak = sim.used(0).max(*peak);
         }
 
-        assert!(peaks[1] <= peaks[0] + 10, "{strategy:?}: slot usage should not grow: {peaks:?}");
+        // A peak depends on when gossip runs, and a round of 200 ms sees 20 writes.
+        assert!(peaks[1] <= peaks[0] + 20, "{strategy:?}: slot usage should not grow: {peaks:?}");
         assert_eq!(sim.member(0).deletion_stats().evicted, 0, "{strategy:?}: slots should be freed without eviction");
     }
 }
