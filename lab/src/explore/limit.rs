@@ -1,4 +1,4 @@
-//! The documented limits that a search recognizes. docs/internals/deletion.md describes them.
+//! The documented limits that a search recognizes. docs/guarantees.md#limits describes them.
 //!
 //! In most, a write escapes a deletion: the members purge the tombstone, because nothing shows that the write can still
 //! arrive. The search marks such a write when it arrives, and from then on lets it survive. All other invariants still
@@ -15,7 +15,7 @@ pub(crate) enum Limit {
     DeadSender,
     RemovedSender,
     UnsavedDeletion,
-    SlowClock,
+    LateCopy,
     SkippedDeletion,
 }
 
@@ -25,7 +25,7 @@ impl fmt::Display for Limit {
             Self::DeadSender => "a dead process's late write reaches a node that has restarted without the deletion",
             Self::RemovedSender => "a removed node's write, which the deleting node never saw, arrives after the purge",
             Self::UnsavedDeletion => "a crash keeps a write that was waiting for the disk, but not its deletion",
-            Self::SlowClock => "a late copy of a deleted value beats a later write that has an older timestamp",
+            Self::LateCopy => "a late copy of a deleted value beats an older write that has survived the deletion",
             Self::SkippedDeletion => "a deleted value shows until the write that replaced its deletion arrives",
         })
     }

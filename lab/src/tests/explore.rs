@@ -327,6 +327,18 @@ fn a_late_copy_may_beat_a_later_write_from_a_slow_clock() {
 }
 
 #[test]
+fn a_late_copy_may_beat_a_write_that_a_removed_node_has_brought_back() {
+    // As above, but n0 writes before the deletion. It shows the late copy until n1 deletes the key again.
+    let trail = "nodes 2\nstrategy rumor\nfanout 2\nclocks own\ngreeted true\nseed 721578207\nsteps\n\
+                 write store n1\nremove n1 n0\nwrite store n0\nwrite delete n1\n\
+                 fire n0\ndeliver n0>n1 2\ndeliver n1>n0 2";
+
+    let replayed = replay(&trail.parse().unwrap(), ON_FIXED_STORAGE).unwrap();
+
+    assert_eq!(replayed.violation, None, "{}", replayed.told);
+}
+
+#[test]
 fn a_write_of_a_node_that_restarts_after_its_departure_is_a_documented_limit() {
     let trail = "nodes 2\nstrategy rumor\nfanout 2\nclocks shared\ngreeted true\nseed 494311327\ndisks true\nsteps\n\
                  wait\ndeliver n0>n1 1\ndeliver n1>n0 1\ndeliver n0>n1 2\n\

@@ -122,8 +122,8 @@ impl<S: Application> World<S> {
             Limit::DeadSender
         } else if self.meets_removed_sender(value, at, source, before) {
             Limit::RemovedSender
-        } else if self.beats_later_write(position, before) {
-            Limit::SlowClock
+        } else if self.beats_surviving_write(position, before) {
+            Limit::LateCopy
         } else if self.writes.iter().any(|write| write.deletes(value) && self.awaits_successor(at, write)) {
             Limit::SkippedDeletion
         } else {
@@ -160,13 +160,16 @@ impl<S: Application> World<S> {
     }
 
     /// Whether the value at `position` has replaced a write that was made after the value's deletion, but with an
-    /// older timestamp. A key with an older value shows no sign of the purge, so a late copy counts as new.
-    fn beats_later_write(&self, position: usize, before: &Before) -> bool {
+    /// older timestamp, or one that a removed node has brought back. A key with an older value shows no sign of the
+    /// purge, so a late copy counts as new.
+    fn beats_surviving_write(&self, position: usize, before: &Before) -> bool {
         let value = &self.writes[position];
         let mut since_deletion = self.writes[position..].iter().skip_while(|write| !write.deletes(value));
 
         let was_stored = |write: &Write| write.kind == Kind::Store && before.contents.holds(write, &self.writes);
-        before.watermark_us >= value.stamp_us && since_deletion.any(was_stored)
+        let mut brought_back = self.writes.iter().filter(|write| write.fate.escape == Some(Limit::RemovedSender));
+        let replaces_survivor = since_deletion.any(was_stored) || brought_back.any(was_stored);
+        before.watermark_us >= value.stamp_us && replaces_survivor
     }
 
     /// The limit by which a live node stores a deleted value, or has shown one for a while, if any.
