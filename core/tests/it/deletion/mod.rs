@@ -83,7 +83,7 @@ fn deletions_hold_and_kept_data_stays_under_any_two_faults() {
 
 #[test]
 fn kept_data_stays_and_deletions_spread_when_clusters_split_and_merge() {
-    // Removed members return on purpose, and each of their limits is met in a fifth of the cases that purge.
+    // Removed members return on purpose, and each of their limits is met in up to a sixth of the cases that purge.
     let ceiling = |limit| match limit {
         Limit::StaleFormerMember | Limit::WriteOfFormerMember => 0.4,
         _ => RARELY,
