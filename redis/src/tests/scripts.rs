@@ -222,3 +222,26 @@ async fn scan_pages_through_stored_keys_and_those_of_the_script() {
         client.expect(&cases).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_runs_again_has_not_failed_and_its_script_writes_once() {
+    let (_server, mut client) = start().await;
+
+    // After a write of the same batch, the index of `SCAN` is not current.
+    let cases = r#"SET other v => +OK
+        EVAL "redis.call('INCR', 'n') pcall(redis.call, 'SCAN', 0) return redis.call('INCR', 'n')" 0 => :2
+        SET other w => +OK
+        MULTI => +OK
+        INCR n => +QUEUED
+        SCAN 0 MATCH n => +QUEUED
+        INCR n => +QUEUED
+        EXEC => *3 :3 *2 0 *1 n :4"#;
+    client.expect(cases).await;
+
+    // Each `SCAN` has two attempts. The `INCR` before it runs in both, and the one after it only in the second.
+    let statistics = client.ask(&[b"INFO", b"commandstats"]).await;
+    for start in ["cmdstat_scan:calls=4,", "cmdstat_incr:calls=6,"] {
+        let line = statistics.lines().find(|line| line.starts_with(start));
+        assert!(line.is_some_and(|line| line.ends_with("failed_calls=0")), "{start} {statistics}");
+    }
+}
