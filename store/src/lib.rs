@@ -36,6 +36,7 @@
 //! | `sync` | syncing files and directories on each platform |
 //! | `node` | persistence for a `rumormill-core` node (feature `node`) |
 
+#[doc(hidden)]
 pub mod clock;
 mod directory;
 mod disk;
