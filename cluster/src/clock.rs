@@ -22,7 +22,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    pub fn system() -> Self {
+    pub(crate) fn system() -> Self {
         Self { started: Instant::now(), simulated_wall_us: None, suspended: time_suspended }
     }
 
@@ -38,7 +38,7 @@ impl Clock {
     }
 
     /// Microseconds since 1970.
-    pub fn wall_us(self) -> u64 {
+    pub(crate) fn wall_us(self) -> u64 {
         match self.simulated_wall_us {
             Some(wall_us) => wall_us + self.monotonic().as_micros(),
             None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64,
@@ -49,7 +49,7 @@ impl Clock {
         rumormill_core::Instant::from_micros((self.started.elapsed() + (self.suspended)()).as_micros() as u64)
     }
 
-    pub fn now(self) -> Now {
+    pub(crate) fn now(self) -> Now {
         Now { at: self.monotonic(), wall_us: Some(self.wall_us()) }
     }
 

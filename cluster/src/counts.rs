@@ -182,7 +182,7 @@ impl Counts {
     }
 
     /// Whether this node reaches a Redis primary.
-    pub fn has_primary(&self) -> bool {
+    pub(crate) fn has_primary(&self) -> bool {
         self.get(Count::PrimaryFound) > self.get(Count::PrimaryLost)
     }
 

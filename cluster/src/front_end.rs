@@ -33,5 +33,13 @@ pub use crate::replica::own_position;
 /// The tokens, certificates and file descriptors that Redis clients share with those of the HTTP API.
 #[cfg(feature = "http")]
 pub mod access {
-    pub use crate::access::{InForce, Role, TOKEN_RECORD_BYTES, TokenHash, Tokens, hash, name, open_files, tls};
+    pub use crate::access::{InForce, Role, TOKEN_RECORD_BYTES, TokenHash, Tokens, hash, name};
+
+    pub mod open_files {
+        pub use crate::access::open_files::{http_connections_max, max};
+    }
+
+    pub mod tls {
+        pub use crate::access::tls::{InForce, TLS_HANDSHAKE};
+    }
 }

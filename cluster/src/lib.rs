@@ -136,11 +136,12 @@
 //! The crate also compiles with neither feature, so a library can leave the choice to its users. Nodes then run only on
 //! the in-memory network: on a real one, [`Builder::start`] fails and names the features.
 
-#![allow(missing_docs, reason = "`runner` exposes internals; the public modules enable the lint again")]
+#![allow(missing_docs, reason = "`runner` and `front_end` expose internals; the public modules enable the lint again")]
 #![cfg_attr(
-    not(any(feature = "ring", feature = "aws-lc-rs")),
-    allow(dead_code, unused_imports, reason = "without a TLS provider, only the in-memory network starts nodes")
+    not(all(feature = "http", any(feature = "ring", feature = "aws-lc-rs"))),
+    allow(dead_code, unused_imports, reason = "some code serves only the HTTP API, or only a real network")
 )]
+#![cfg_attr(not(feature = "test-support"), allow(unreachable_pub, reason = "some items are public only for tests"))]
 
 // A write starts in `api/key.rs` or `http/keys.rs` as an `Op`. `handle/mod.rs` queues it for the replica task, where
 // `replica/writes.rs` calls `replica/operations.rs`, which calls `rumormill_core::Member::execute` or `transact`. The
@@ -173,7 +174,6 @@ mod config;
 
 mod status;
 
-#[cfg_attr(not(feature = "http"), allow(dead_code, unused_imports, reason = "only HTTP uses lists and the changelog"))]
 mod keyspace;
 
 mod quorum;

@@ -59,7 +59,7 @@ pub(super) enum Reload<T> {
 ///
 /// # Errors
 /// A file is initially unreadable or invalid.
-pub(super) async fn follow<T: Send + Sync + 'static>(
+pub(crate) async fn follow<T: Send + Sync + 'static>(
     paths: Vec<PathBuf>,
     parse: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + 'static,
 ) -> Result<watch::Receiver<T>, String> {

@@ -2,8 +2,8 @@
 //! files. This module knows the requests of neither.
 
 mod files;
-pub mod open_files;
-pub mod tls;
+pub(crate) mod open_files;
+pub(crate) mod tls;
 mod tokens;
 
 pub use tokens::{InForce, Role, TOKEN_RECORD_BYTES, TokenHash, Tokens, follow, hash, name};

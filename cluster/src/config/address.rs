@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::identity::check_name;
 
 /// The default port for connections between nodes.
-pub const PORT: u16 = 7117;
+pub(crate) const PORT: u16 = 7117;
 
 /// A node to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub fn seed(text: &str) -> Result<Seed, String> {
 ///
 /// # Errors
 /// Describes the expected form.
-pub fn host_with_port(host: &str) -> Result<String, String> {
+pub(crate) fn host_with_port(host: &str) -> Result<String, String> {
     with_port(host, PORT)
 }
 

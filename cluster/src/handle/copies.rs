@@ -15,14 +15,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How many members have to store a write, including this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Required {
+pub(crate) enum Required {
     Members(usize),
     /// The [majority](Handle::majority) when the write arrived. It shrinks if members depart during the wait.
     Majority(usize),
 }
 
 impl Required {
-    pub fn members(self) -> usize {
+    pub(crate) fn members(self) -> usize {
         let (Self::Members(members) | Self::Majority(members)) = self;
         members
     }
@@ -39,7 +39,12 @@ impl Handle {
     }
 
     /// Like [`Handle::await_copies`]. Returns the number of copies, and the number that was required in the end.
-    pub async fn await_required(&self, receipt: Receipt, required: Required, deadline: Instant) -> (usize, usize) {
+    pub(crate) async fn await_required(
+        &self,
+        receipt: Receipt,
+        required: Required,
+        deadline: Instant,
+    ) -> (usize, usize) {
         let mut members = match required {
             Required::Members(members) => return (self.await_copies(receipt, members, deadline).await, members),
             Required::Majority(members) => members,

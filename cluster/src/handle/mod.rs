@@ -30,7 +30,7 @@ use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBa
 use crate::status::{AWAITS_SECOND_MEMBER, Health, NotReady, PAIR, Phase, Status};
 use crate::transport::Stream;
 
-pub use copies::Required;
+pub(crate) use copies::Required;
 #[cfg(feature = "http")]
 pub(crate) use lines::is_data_request;
 
@@ -84,7 +84,7 @@ impl Pending {
     ///
     /// # Errors
     /// The write was rejected, or the node stopped first.
-    pub async fn committed(self) -> WriteResult {
+    pub(crate) async fn committed(self) -> WriteResult {
         let result = match self.0 {
             Reply::One(reply) => reply.await.ok(),
             Reply::Batch(mut batch) => batch.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()),
@@ -115,7 +115,6 @@ pub(crate) struct Shared {
     pub(crate) events: broadcast::Sender<Arc<str>>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) messenger: Arc<Messenger>,
-    #[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "only the metrics and the front ends report it"))]
     pub(crate) eviction: Policy,
     /// Only the LRU policies have it.
     pub(crate) access_times: Option<Arc<AccessTimes>>,
@@ -291,21 +290,6 @@ impl Handle {
         }
     }
 
-    /// Queues all of the writes or none, waiting for space if necessary. They apply in order, and each succeeds or
-    /// fails on its own.
-    ///
-    /// # Errors
-    /// The node does not accept writes now, or the batch is larger than the queue.
-    pub async fn submit_batch(&self, ops: Vec<Op>) -> Result<Vec<Pending>, OpError> {
-        self.admit(Access::Write)?;
-        if ops.len() > QUEUED_WRITES_MAX {
-            return Err(OpError::QueueFull);
-        }
-
-        let permits = self.0.commands.reserve_many(ops.len()).await.map_err(|_| OpError::Stopping)?;
-        Ok(permits.zip(ops).map(|(permit, op)| self.enqueue(permit, op)).collect())
-    }
-
     /// Sends the write to the replica task, where `Replica::write` (`replica/writes.rs`) executes it.
     fn enqueue(&self, permit: mpsc::Permit<'_, Command>, op: Op) -> Pending {
         let counter = match &op {
@@ -378,7 +362,7 @@ impl Handle {
     ///
     /// # Errors
     /// The replica task did not answer.
-    pub async fn inspect<T: Send + 'static>(
+    pub(crate) async fn inspect<T: Send + 'static>(
         &self,
         read: impl FnOnce(&mut Member<Heap>, Now) -> T + Send + 'static,
     ) -> Result<T, OpError> {
@@ -389,7 +373,7 @@ impl Handle {
     ///
     /// # Errors
     /// The replica task did not answer.
-    pub async fn read_keyspace<T: Send + 'static>(
+    pub(crate) async fn read_keyspace<T: Send + 'static>(
         &self,
         read: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,
     ) -> Result<T, OpError> {
@@ -446,7 +430,7 @@ impl Handle {
     ///
     /// # Errors
     /// The replica task did not answer.
-    pub async fn sizes(&self) -> Result<Sizes, OpError> {
+    pub(crate) async fn sizes(&self) -> Result<Sizes, OpError> {
         let started = Instant::now();
         let mut steps = 0;
         loop {
@@ -488,7 +472,7 @@ impl Handle {
     ///
     /// # Errors
     /// Why requests should not be sent to this node.
-    pub async fn readiness(&self) -> Result<(), NotReady> {
+    pub(crate) async fn readiness(&self) -> Result<(), NotReady> {
         match self.health().await.problem {
             Some(problem) => Err(problem),
             None => self.status().readiness(),
@@ -499,7 +483,7 @@ impl Handle {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn connections(&self) -> Result<Vec<ConnectionInfo>, OpError> {
+    pub(crate) async fn connections(&self) -> Result<Vec<ConnectionInfo>, OpError> {
         let (reply, connections) = oneshot::channel();
         self.0.peer_commands.send(PeerCommand::List(reply)).await.map_err(|_| OpError::Unanswered)?;
         connections.await.map_err(|_| OpError::Unanswered)
@@ -517,7 +501,7 @@ impl Handle {
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn has_other_cluster_name(&self, name: Arc<str>, host: Arc<str>) -> Result<bool, OpError> {
+    pub(crate) async fn has_other_cluster_name(&self, name: Arc<str>, host: Arc<str>) -> Result<bool, OpError> {
         let (reply, differs) = oneshot::channel();
         let command = PeerCommand::HasOtherClusterName { name, host, reply };
         self.0.peer_commands.send(command).await.map_err(|_| OpError::Unanswered)?;

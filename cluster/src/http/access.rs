@@ -5,8 +5,7 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 use super::problem::Problem;
-pub use crate::access::{InForce, Tokens, follow};
-use crate::access::{Role, hash, name};
+use crate::access::{InForce, Role, Tokens, hash, name};
 
 impl Tokens {
     /// Authorizes a request.

@@ -3,16 +3,16 @@
 //! [`serve_request`] is the entry point. It dispatches `/keys/KEY`, `/counters/NAME` and `/sets/...` itself, and all other
 //! paths through [`router`].
 
-pub mod access;
+pub(crate) mod access;
 mod buffers;
 mod cluster;
 mod entries;
-pub mod export;
+pub(crate) mod export;
 mod figures;
 mod history;
 mod import;
 mod import_key;
-pub mod in_force;
+pub(crate) mod in_force;
 mod keys;
 mod list;
 mod maelstrom;
@@ -24,7 +24,7 @@ mod queue;
 mod request;
 mod response;
 mod scan;
-pub mod server;
+pub(crate) mod server;
 mod slots;
 mod usage;
 mod watch;
@@ -47,8 +47,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::access::open_files;
-pub use crate::access::tls;
+use crate::access::{InForce, open_files};
 use crate::counts::Count;
 use crate::handle::Handle;
 use crate::identity::new_secret;
@@ -67,7 +66,7 @@ pub struct HttpConfig {
     pub is_local: bool,
     pub host_names: Vec<String>,
     /// Without tokens, requests are not authenticated.
-    pub tokens: Option<access::InForce>,
+    pub tokens: Option<InForce>,
     /// The options that the process was started with, for `/options`.
     pub options: Arc<[in_force::InForce]>,
     /// The size limit of a request body.
@@ -138,7 +137,7 @@ impl App {
     }
 
     /// A receiver that reports only future changes of the tokens.
-    fn current_tokens(&self) -> Option<access::InForce> {
+    fn current_tokens(&self) -> Option<InForce> {
         let mut tokens = self.config.tokens.clone()?;
         tokens.mark_unchanged();
         Some(tokens)
@@ -149,12 +148,15 @@ type Request<B = hyper::body::Incoming> = axum::http::Request<B>;
 type Reply = Result<Response<Body>, Problem>;
 
 /// A request body from any HTTP server.
-pub trait RequestBody: http_body::Body<Data = axum::body::Bytes, Error: Into<axum::BoxError>> + Send + 'static {}
+pub(crate) trait RequestBody:
+    http_body::Body<Data = axum::body::Bytes, Error: Into<axum::BoxError>> + Send + 'static
+{
+}
 
 impl<B: http_body::Body<Data = axum::body::Bytes, Error: Into<axum::BoxError>> + Send + 'static> RequestBody for B {}
 
 /// All endpoints except those of single keys, counters and sets.
-pub fn router(app: App) -> Router {
+pub(crate) fn router(app: App) -> Router {
     let limit = DefaultBodyLimit::max(app.config.body_bytes);
     let import_limit = DefaultBodyLimit::max(app.body_limit("/import"));
     // A parameter that is ignored can be a mistake that matters, such as a TTL or a number of members.
@@ -197,7 +199,7 @@ pub fn router(app: App) -> Router {
 }
 
 /// Checks the origin and the token of a request, and dispatches it.
-pub async fn serve_request(
+pub(crate) async fn serve_request(
     app: &App,
     rest: &TowerToHyperService<Router>,
     request: Request<impl RequestBody>,

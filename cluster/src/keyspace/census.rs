@@ -15,11 +15,11 @@ const AGE_MAX: Duration = Duration::from_mins(5);
 
 /// Counts that the store itself does not keep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sizes {
-    pub counters: usize,
-    pub sets: usize,
+pub(crate) struct Sizes {
+    pub(crate) counters: usize,
+    pub(crate) sets: usize,
     /// Keys with a TTL.
-    pub expiring: usize,
+    pub(crate) expiring: usize,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl Scan {
 
 /// A scan that all readers share, and the result of the previous one.
 #[derive(Debug, Default)]
-pub struct Census {
+pub(crate) struct Census {
     /// Both with the time of their last step.
     scan: Option<(Scan, Instant)>,
     latest: Option<(Sizes, Instant)>,

@@ -26,15 +26,15 @@ const SWEEP_INTERVAL: usize = 256;
 
 /// A change of a key, counter or set element.
 #[derive(Debug)]
-pub struct Change {
-    pub number: u64,
-    pub of: (List, Name),
+pub(crate) struct Change {
+    pub(crate) number: u64,
+    pub(crate) of: (List, Name),
     /// The new value as [`json::content`] renders it, or null after a deletion. For a set element: whether it is in the
     /// set.
-    pub value: Json,
+    pub(crate) value: Json,
     /// For a large string, its timestamp instead of `value`. A subscriber reads it from the store, unless it is
     /// superseded.
-    pub stored_us: Option<u64>,
+    pub(crate) stored_us: Option<u64>,
 }
 
 impl Change {
@@ -48,7 +48,7 @@ impl Change {
 
 /// What a client watches.
 #[derive(Clone, Debug)]
-pub enum Filter {
+pub(crate) enum Filter {
     One((List, Name)),
     Prefix(List, String),
 }
@@ -68,18 +68,18 @@ type Queue = mpsc::Sender<Weak<Change>>;
 /// A new or resumed subscription. Only the replay buffer owns the changes, so a slow client adds no memory to it. A
 /// client that finds a change gone has to start over.
 #[derive(Debug)]
-pub struct Subscribed {
+pub(crate) struct Subscribed {
     /// The number of the latest change.
-    pub last: u64,
+    pub(crate) last: u64,
     /// The changes since the one that the client resumes from.
-    pub missed: Vec<Weak<Change>>,
+    pub(crate) missed: Vec<Weak<Change>>,
     /// Future changes. Closed if the client is too slow.
-    pub changes: mpsc::Receiver<Weak<Change>>,
+    pub(crate) changes: mpsc::Receiver<Weak<Change>>,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Changelog {
+pub(crate) struct Changelog {
     last: u64,
     /// When a subscriber was last seen. Nothing is recorded while this is `None`.
     active_at: Option<Instant>,
@@ -96,7 +96,7 @@ pub struct Changelog {
 }
 
 impl Changelog {
-    pub fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.last
     }
 
@@ -162,7 +162,7 @@ impl Changelog {
 
     /// Subscribes from now on, or resumes after the change `resume_after`. Returns `None` if that is no longer
     /// possible.
-    pub fn subscribe(&mut self, filter: Filter, resume_after: Option<u64>) -> Option<Subscribed> {
+    pub(crate) fn subscribe(&mut self, filter: Filter, resume_after: Option<u64>) -> Option<Subscribed> {
         self.active_at = Some(Instant::now());
         let watches_keys = matches!(filter, Filter::One((List::Keys(_), _)) | Filter::Prefix(List::Keys(_), _));
         if !watches_keys {

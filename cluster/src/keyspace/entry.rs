@@ -17,14 +17,7 @@ pub enum Stored {
 }
 
 impl Stored {
-    pub fn of(value: Value<'_>) -> Self {
-        match value {
-            Value::Int(int) => Self::Int(int),
-            Value::Text(text) => Self::Text(text.into()),
-        }
-    }
-
-    pub fn as_value(&self) -> Value<'_> {
+    pub(crate) fn as_value(&self) -> Value<'_> {
         match self {
             Self::Int(int) => Value::Int(*int),
             Self::Text(text) => Value::Text(text),
@@ -32,7 +25,7 @@ impl Stored {
     }
 
     /// A non-zero hash of the value. Users persist it, so it must never change.
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         let hash = match self {
             Self::Int(int) => Sha256::new_with_prefix([0]).chain_update(int.to_le_bytes()),
             Self::Text(text) => Sha256::new_with_prefix([1]).chain_update(text.as_bytes()),
@@ -77,25 +70,25 @@ impl Cached {
 
 /// A name in a list. An integer key sorts as its decimal string, directly after the equal string key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Name {
-    pub bytes: Arc<[u8]>,
-    pub is_int: bool,
+pub(crate) struct Name {
+    pub(crate) bytes: Arc<[u8]>,
+    pub(crate) is_int: bool,
 }
 
 impl Name {
-    pub fn of_int(int: i64) -> Self {
+    pub(crate) fn of_int(int: i64) -> Self {
         Self { bytes: int.to_string().as_bytes().into(), is_int: true }
     }
 
-    pub fn of_bytes(bytes: &[u8]) -> Self {
+    pub(crate) fn of_bytes(bytes: &[u8]) -> Self {
         Self { bytes: bytes.into(), is_int: false }
     }
 
-    pub fn as_text(&self) -> Option<&str> {
+    pub(crate) fn as_text(&self) -> Option<&str> {
         str::from_utf8(&self.bytes).ok()
     }
 
-    pub fn as_int(&self) -> Option<i64> {
+    pub(crate) fn as_int(&self) -> Option<i64> {
         if self.is_int { self.as_text()?.parse().ok() } else { None }
     }
 }
@@ -108,7 +101,7 @@ impl From<&str> for Name {
 
 /// A collection that can be listed. All but `Sets` and `Fields` can be watched.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum List {
+pub(crate) enum List {
     /// The keys of a database.
     Keys(u8),
     Counters,

@@ -107,7 +107,7 @@ fn section_of(subject: &Subject<'_>) -> usize {
 
 /// See the module.
 #[derive(Default)]
-pub struct Lists {
+pub(crate) struct Lists {
     sections: [Option<Section>; 2],
     pub(crate) fields: Windows,
 }

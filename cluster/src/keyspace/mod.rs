@@ -11,7 +11,6 @@ mod budget;
 mod census;
 mod changelog;
 mod entry;
-#[cfg_attr(not(feature = "http"), allow(dead_code, unreachable_pub, reason = "only the HTTP API exports"))]
 pub(crate) mod export;
 mod index;
 pub(crate) mod json;
@@ -47,9 +46,9 @@ use versions::Versions;
 
 pub use budget::Budget;
 pub(crate) use budget::{Reading, STEP_BYTES, slot_count};
-pub use census::Sizes;
+pub(crate) use census::Sizes;
 pub(crate) use changelog::{Change, Changelog, Filter};
-pub use entry::Stored;
+pub(crate) use entry::Stored;
 pub(crate) use entry::{Cached, List, Name};
 pub(crate) use index::Index;
 pub use subject::type_name;
@@ -74,7 +73,7 @@ struct Batch {
 
 /// See the [module](self).
 #[derive(Debug)]
-pub struct Keyspace {
+pub(crate) struct Keyspace {
     index: Arc<Index>,
     /// A resync of the index, and when its next step is due.
     resync: Option<(Resync, Instant)>,
@@ -147,11 +146,11 @@ impl Keyspace {
         self.publish(&Event::Lagged { missed: member.store().map.live_fill().entries.used as u64 });
     }
 
-    pub fn changelog(&mut self) -> &mut Changelog {
+    pub(crate) fn changelog(&mut self) -> &mut Changelog {
         &mut self.changelog
     }
 
-    pub fn lists(&mut self) -> &mut Lists {
+    pub(crate) fn lists(&mut self) -> &mut Lists {
         &mut self.lists
     }
 
@@ -160,7 +159,7 @@ impl Keyspace {
         (&mut self.scan_index, &mut self.versions)
     }
 
-    pub fn census(&mut self) -> &mut Census {
+    pub(crate) fn census(&mut self) -> &mut Census {
         &mut self.census
     }
 

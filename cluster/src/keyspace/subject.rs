@@ -140,9 +140,9 @@ pub fn type_name(kind: Kind) -> &'static str {
 /// A key that exists.
 #[derive(Debug)]
 pub(crate) struct KeyInfo<'a> {
-    pub content: Content<'a>,
-    pub stamp_us: u64,
-    pub remaining_ms: Option<u64>,
+    pub(crate) content: Content<'a>,
+    pub(crate) stamp_us: u64,
+    pub(crate) remaining_ms: Option<u64>,
 }
 
 impl<'a> KeyInfo<'a> {
@@ -183,9 +183,9 @@ pub(crate) fn written_ttl_ms(member: &Member<Heap>, key: Value<'_>) -> Option<u6
 /// A named counter that exists.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CounterInfo {
-    pub total: i128,
+    pub(crate) total: i128,
     /// The part of the total that expires, and the milliseconds until then.
-    pub window: Option<(i64, u64)>,
+    pub(crate) window: Option<(i64, u64)>,
 }
 
 impl CounterInfo {

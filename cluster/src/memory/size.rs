@@ -7,7 +7,7 @@ use bytesize::ByteSize;
 ///
 /// # Errors
 /// The text is not a size, or the size is too large to represent.
-pub fn parse_size(text: &str) -> Result<usize, String> {
+pub(crate) fn parse_size(text: &str) -> Result<usize, String> {
     let invalid = |_| format!("{text:?} is not a size: use bytes, or a number with a unit, such as 512MiB or 1.5GB");
     let ByteSize(bytes) = text.trim().parse().map_err(invalid)?;
 

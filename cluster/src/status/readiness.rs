@@ -17,7 +17,7 @@ pub(crate) const PAIR: &str = "a cluster of two stops all writes and Redis reads
 
 /// Whether the local replica has the data of the other members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum CatchUp {
+pub(crate) enum CatchUp {
     Done,
     /// Fewer than `expected` members have been connected at once since the start.
     TooFewMembers {
@@ -62,7 +62,7 @@ impl CatchUp {
 
     /// # Errors
     /// Why the replica is not usable yet.
-    pub fn check(self) -> Result<(), NotReady> {
+    pub(crate) fn check(self) -> Result<(), NotReady> {
         match self {
             Self::Done => Ok(()),
             Self::TooFewMembers { expected } => Err(NotReady::TooFewMembers { expected }),
@@ -97,7 +97,7 @@ impl Status {
     }
 
     /// Whether the node serves without having caught up with the members or seeds that it knows of.
-    pub fn may_be_stale(&self) -> bool {
+    pub(crate) fn may_be_stale(&self) -> bool {
         let is_seeking_cluster = self.peers().is_seeking_cluster;
         is_seeking_cluster || self.replica().may_be_stale
     }
@@ -188,12 +188,12 @@ pub struct Health {
 }
 
 impl Health {
-    pub fn is_ok(&self) -> bool {
+    pub(crate) fn is_ok(&self) -> bool {
         self.problem.is_none() && self.full_disks.is_none()
     }
 
     /// A stable keyword for programs.
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self.problem {
             None if self.is_ok() => "ok",
             Some(NotReady::Joining(_)) => "joining",

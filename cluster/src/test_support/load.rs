@@ -88,6 +88,6 @@ pub async fn throttled() -> (Handle, impl Sized) {
 
     let value = Stored::Text("x".repeat(VALUE_BYTES).into());
     let put = |key: usize| Op::Put { key: format!("queued {key}"), value: value.clone(), ttl_ms: None };
-    let writes = handle.submit_batch((0..500).map(put).collect()).await.unwrap();
+    let writes: Vec<_> = (0..500).map(|key| handle.try_submit(put(key)).unwrap()).collect();
     (handle, (nodes, writes))
 }

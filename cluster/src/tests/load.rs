@@ -243,7 +243,7 @@ async fn writes_that_are_queued_together_share_one_sync() {
     node.handle.execute(put(0)).await.unwrap();
 
     // The query is queued behind the writes, so a disk write can start between them only if the batch ends.
-    let _writes = node.handle.submit_batch((0..2_000).map(put).collect()).await.unwrap();
+    let _writes: Vec<_> = (0..2_000).map(|key| node.handle.try_submit(put(key)).unwrap()).collect();
     let staged = node.handle.query(|member, _| member.replica().staged()).await.unwrap();
 
     assert_eq!(staged, 2_000);
@@ -260,7 +260,7 @@ async fn a_flood_of_writes_is_committed_in_bounded_batches() {
     let put = |key: i64| Op::Put { key: key.to_string(), value: Stored::Int(key), ttl_ms: None };
     node.handle.execute(put(0)).await.unwrap();
 
-    let _writes = node.handle.submit_batch((0..16_000).map(put).collect()).await.unwrap();
+    let _writes: Vec<_> = (0..16_000).map(|key| node.handle.try_submit(put(key)).unwrap()).collect();
     let staged = node.handle.query(|member, _| member.replica().staged()).await.unwrap();
 
     // This is `BACKLOG_CHANGES`, about half of the flood.

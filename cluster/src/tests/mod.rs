@@ -472,10 +472,11 @@ async fn a_batch_applies_in_order_and_each_write_has_its_own_result() {
     let node = Cluster::default().start("n1", &[]);
     let add = |delta| Op::CounterAdd { name: "jobs".into(), delta };
     let reserved = Op::Put { key: "\u{fdd0}cjobs".into(), value: Stored::Int(1), ttl_ms: Some(30_000) };
-    let ops = vec![add(5), reserved, Op::CounterDelete { name: "jobs".into() }, add(2)];
+    let ops = [add(5), reserved, Op::CounterDelete { name: "jobs".into() }, add(2)];
 
+    let queued = ops.map(|op| node.handle.try_submit(op).unwrap());
     let mut results = Vec::new();
-    for pending in node.handle.submit_batch(ops).await.unwrap() {
+    for pending in queued {
         results.push(pending.committed().await.map(|receipt| receipt.counter).map_err(|error| error.code()));
     }
 

@@ -2,15 +2,16 @@
 //!
 //! [`quic`] is for real networks and [`memory`] for tests. Neither knows about gossip, names or membership.
 
-pub mod memory;
+#[cfg_attr(not(feature = "test-support"), allow(dead_code, reason = "only tests use it"))]
+pub(crate) mod memory;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
-pub mod quic;
+pub(crate) mod quic;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 mod resolver;
-pub mod stream;
+pub(crate) mod stream;
 pub(crate) mod tcp;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
-pub mod tls;
+pub(crate) mod tls;
 
 use std::fmt::{self, Display, Formatter};
 use std::io;
@@ -30,7 +31,7 @@ pub(crate) const NO_TLS_PROVIDER: &str =
 /// A public key.
 pub type Key = [u8; 32];
 /// A message. Clones share the buffer.
-pub use bytes::Bytes;
+pub(crate) use bytes::Bytes;
 
 /// A message of this size is a bulk transfer. A connection delivers it reliably, and keeps a clone of it until the peer
 /// has received it, so that the sender can observe the progress.
@@ -49,14 +50,14 @@ macro_rules! close_reasons {
 
         impl CloseReason {
             /// The reason with this wire code.
-            pub fn of(code: VarInt) -> Option<Self> {
+            pub(crate) fn of(code: VarInt) -> Option<Self> {
                 match code.into_inner() {
                     $($code => Some(Self::$variant),)+
                     _ => None,
                 }
             }
 
-            pub const fn text(self) -> &'static str {
+            pub(crate) const fn text(self) -> &'static str {
                 match self {
                     $(Self::$variant => $text,)+
                 }
@@ -95,7 +96,7 @@ close_reasons! {
 }
 
 impl CloseReason {
-    pub const fn code(self) -> VarInt {
+    pub(crate) const fn code(self) -> VarInt {
         VarInt::from_u32(self as u32)
     }
 }

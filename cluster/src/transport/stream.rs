@@ -4,9 +4,9 @@
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The unread bytes of all streams of a tunnel, per direction.
-pub const TUNNEL_WINDOW_BYTES: u32 = 32 << 20;
+pub(crate) const TUNNEL_WINDOW_BYTES: u32 = 32 << 20;
 /// The unread bytes of one stream, per direction.
-pub const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 
 /// The streams that may stay unread, so that half of the tunnel's window is free for the others.
 pub const STALLED_STREAMS_MAX: usize = (TUNNEL_WINDOW_BYTES / STREAM_WINDOW_BYTES / 2) as usize;

@@ -51,7 +51,7 @@ impl Tls {
     }
 
     /// The configuration for incoming connections. It accepts any key, which is checked against the peer's name later.
-    pub fn server(&self) -> Result<ServerConfig, Error> {
+    pub(crate) fn server(&self) -> Result<ServerConfig, Error> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(Verifier { wanted: None, provider: Arc::clone(&self.provider) }))
@@ -79,7 +79,7 @@ impl Tls {
 }
 
 /// The peer's public key, or `None` if it is not an Ed25519 key.
-pub fn shown_key(shown: &CertificateDer<'_>) -> Option<[u8; 32]> {
+pub(crate) fn shown_key(shown: &CertificateDer<'_>) -> Option<[u8; 32]> {
     let key = *shown.last_chunk()?;
     (public_key_to_spki(&ED25519, key).as_ref() == shown.as_ref()).then_some(key)
 }

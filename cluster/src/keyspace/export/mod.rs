@@ -47,18 +47,18 @@ impl Display for Abort {
 /// The time of a step.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Time {
-    pub now: Now,
+    pub(crate) now: Now,
     /// The same moment on the clock by which the backup states deadlines.
-    pub unix_ms: u64,
+    pub(crate) unix_ms: u64,
 }
 
 /// The result of a step.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     /// Frames of records, possibly none.
-    pub records: Vec<u8>,
+    pub(crate) records: Vec<u8>,
     /// The records so far add up to the current state.
-    pub is_last: bool,
+    pub(crate) is_last: bool,
 }
 
 #[derive(Debug)]
