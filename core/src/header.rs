@@ -61,7 +61,7 @@ pub struct Probe {
     pub id: u32,
 }
 
-/// The kinds of [`Probe`]. The discriminants are the codes on the wire.
+/// The kinds of probes. The discriminants are the codes on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeKind {
     /// Makes a node of version 0.1.12 switch to the keyspace.
@@ -87,7 +87,7 @@ pub enum ProbeKind {
 impl ProbeKind {
     /// The kind with this code.
     #[must_use]
-    pub const fn of(code: u64) -> Option<Self> {
+    pub(crate) const fn of(code: u64) -> Option<Self> {
         Some(match code {
             1 => Self::Hello,
             2 => Self::CheckIn,
@@ -126,9 +126,9 @@ pub struct Control {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
     /// The acknowledged ordinal.
-    pub ord: u32,
+    pub(crate) ord: u32,
     /// Milliseconds between receiving that message and sending this acknowledgement.
-    pub held_ms: u32,
+    pub(crate) held_ms: u32,
 }
 
 /// What the sender currently refuses to store.
@@ -213,7 +213,7 @@ impl<'a> Digits<'a> {
 
     /// The number of digits.
     #[must_use]
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         match self {
             Self::Text(text) => first_bytes(text).count(),
             Self::Packed(packed) => 2 * packed.len(),

@@ -14,13 +14,13 @@ use hash::hash_bytes_from;
 #[cfg(feature = "alloc")]
 pub(crate) use hash::{begin_hash, continue_hash};
 pub use hash::{hash_bytes, mix, mix2};
-pub use members::{Members, NotACluster};
-pub(crate) use members::{id_of_row, is_valid_id};
-pub use ranks::Ranks;
+pub use members::Members;
+pub(crate) use members::{NotACluster, id_of_row, is_valid_id};
+pub(crate) use ranks::Ranks;
 pub(crate) use sort::heap_sort;
 
 /// A node or client id, stored inline.
-pub type Id = heapless::String<ID_BYTES_MAX>;
+pub(crate) type Id = heapless::String<ID_BYTES_MAX>;
 
 /// A node's process-local index. It is stable while the process runs, even after the node has left the cluster. The
 /// initial members are indexed in the order of their ids.
@@ -61,7 +61,7 @@ impl Value<'_> {
     /// A keyed hash for process-local tables. A peer that does not know `key` cannot choose colliding values to slow
     /// down lookups.
     #[must_use]
-    pub fn keyed_hash(&self, key: u64) -> u64 {
+    pub(crate) fn keyed_hash(&self, key: u64) -> u64 {
         match self {
             Self::Int(int) => mix2(key, int.cast_unsigned()),
             Self::Text(text) => hash_bytes_from(key, text.as_bytes()),

@@ -162,12 +162,10 @@ pub mod client;
 #[doc(hidden)]
 pub mod config;
 pub mod data_type;
-#[doc(hidden)]
-pub mod engine;
+mod engine;
 #[doc(hidden)]
 pub mod gossip;
-#[doc(hidden)]
-pub mod header;
+mod header;
 #[doc(hidden)]
 pub mod id;
 #[doc(hidden)]
@@ -180,8 +178,7 @@ pub mod output;
 pub mod rare;
 #[doc(hidden)]
 pub mod replicated;
-#[doc(hidden)]
-pub mod stats;
+mod stats;
 pub mod storage;
 #[doc(hidden)]
 pub mod time;

@@ -15,7 +15,7 @@ const RAISED_SLACK_US: u64 = 1_000_000;
 
 /// A timestamp is further ahead of the local wall clock than the limit allows. The clock did not advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClockAhead;
+pub(crate) struct ClockAhead;
 
 /// Issues unique timestamps that are later than every observed timestamp, except those too far in the future.
 /// Timestamps go backwards only when a wrong wall clock is corrected.
@@ -31,16 +31,16 @@ pub struct HybridClock {
 
 impl HybridClock {
     /// Exclusive upper bound on timestamps, in microseconds, so that each fits in an `i64`.
-    pub const STAMP_MAX_US: u64 = i64::MAX as u64;
+    pub(crate) const STAMP_MAX_US: u64 = i64::MAX as u64;
 
     /// Creates a clock. A timestamp that is more than `max_ahead_us` ahead of the wall clock does not advance it.
     #[must_use]
-    pub fn new(max_ahead_us: u64) -> Self {
+    pub(crate) fn new(max_ahead_us: u64) -> Self {
         Self { last_us: 0, seen_us: 0, wall_us: None, max_ahead_us }
     }
 
     /// Sets the wall time of the current input, in microseconds. A device without a wall clock passes `None`.
-    pub fn set_wall(&mut self, wall_us: Option<u64>) {
+    pub(crate) fn set_wall(&mut self, wall_us: Option<u64>) {
         self.wall_us = wall_us;
     }
 
@@ -56,7 +56,7 @@ impl HybridClock {
     }
 
     /// Resumes from a timestamp that this node issued or saw earlier. All later timestamps are larger.
-    pub fn restore(&mut self, last_us: u64) {
+    pub(crate) fn restore(&mut self, last_us: u64) {
         self.last_us = self.last_us.max(last_us.min(Self::STAMP_MAX_US - 1));
     }
 
@@ -75,7 +75,7 @@ impl HybridClock {
     }
 
     /// Issues a timestamp in microseconds. Returns `None` if it would reach [`HybridClock::STAMP_MAX_US`].
-    pub fn tick(&mut self) -> Option<u64> {
+    pub(crate) fn tick(&mut self) -> Option<u64> {
         self.reset_if_corrected();
         let stamp = self.wall_us.unwrap_or(0).max(self.last_us + 1);
         if stamp >= Self::STAMP_MAX_US {
@@ -89,7 +89,7 @@ impl HybridClock {
 
     /// Like [`HybridClock::tick`], but the result is also later than the timestamp of the value being replaced.
     /// `replaced_us` is called only if the clock has seen a timestamp ahead of its current time.
-    pub fn tick_after(&mut self, replaced_us: impl FnOnce() -> u64) -> Option<u64> {
+    pub(crate) fn tick_after(&mut self, replaced_us: impl FnOnce() -> u64) -> Option<u64> {
         let stamp = self.tick()?;
         if stamp > self.seen_us || stamp > replaced_us() {
             return Some(stamp);
@@ -132,7 +132,7 @@ impl HybridClock {
     ///
     /// # Errors
     /// The timestamp is too far ahead of the local wall clock to be accepted.
-    pub fn observe(&mut self, stamp_us: u64) -> Result<(), ClockAhead> {
+    pub(crate) fn observe(&mut self, stamp_us: u64) -> Result<(), ClockAhead> {
         if self.is_possible(stamp_us) {
             self.seen_us = self.seen_us.max(stamp_us);
         }
@@ -144,7 +144,7 @@ impl HybridClock {
     /// Whether the timestamp is plausible, even for a badly wrong clock.
     #[must_use]
     #[inline]
-    pub fn is_possible(&self, stamp_us: u64) -> bool {
+    pub(crate) fn is_possible(&self, stamp_us: u64) -> bool {
         stamp_us < Self::STAMP_MAX_US
             && self.wall_us.is_none_or(|wall| stamp_us <= wall.saturating_add(MAX_PLAUSIBLE_SKEW_US))
     }
@@ -155,7 +155,7 @@ impl HybridClock {
     /// # Errors
     /// The timestamp is too far ahead of the local wall clock.
     #[inline]
-    pub fn check(&self, stamp_us: u64) -> Result<(), ClockAhead> {
+    pub(crate) fn check(&self, stamp_us: u64) -> Result<(), ClockAhead> {
         if stamp_us == self.last_us { Ok(()) } else { self.check_skew(stamp_us) }
     }
 

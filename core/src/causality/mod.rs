@@ -11,10 +11,11 @@ mod entry;
 pub mod packed;
 mod rows;
 
-pub use clock::{ClockAhead, HybridClock};
+pub(crate) use clock::HybridClock;
 pub use digest::Sum;
 pub use entry::{Arg, Entry, Tag};
-pub use rows::{Mark, Row, RowId, RowRefused, Rows, WINDOW};
+pub(crate) use rows::{Mark, Rows};
+pub use rows::{Row, RowId, RowRefused, WINDOW};
 
 use crate::id::Members;
 use crate::storage::{Limits, Storage};

@@ -53,7 +53,7 @@ impl Buffer {
 
 /// Encodes a varint. Returns the buffer and the number of bytes used.
 #[must_use]
-pub fn varint(mut number: u64) -> ([u8; VARINT_MAX], usize) {
+pub(crate) fn varint(mut number: u64) -> ([u8; VARINT_MAX], usize) {
     let mut bytes = [0; VARINT_MAX];
     let mut len = 0;
     for byte in &mut bytes {
@@ -114,32 +114,32 @@ const fn kind(arg: &Arg<'_>) -> u8 {
 
 /// Decodes packed entries and numbers in sequence. Each method returns `None` on malformed input.
 #[derive(Clone, Copy, Debug)]
-pub struct Unpacker<'b> {
+pub(crate) struct Unpacker<'b> {
     rest: &'b [u8],
 }
 
 impl<'b> Unpacker<'b> {
     /// Creates a decoder over `bytes`.
     #[must_use]
-    pub const fn new(bytes: &'b [u8]) -> Self {
+    pub(crate) const fn new(bytes: &'b [u8]) -> Self {
         Self { rest: bytes }
     }
 
     /// The number of unread bytes.
     #[must_use]
-    pub const fn left(&self) -> usize {
+    pub(crate) const fn left(&self) -> usize {
         self.rest.len()
     }
 
     /// Returns the next byte without consuming it.
     #[must_use]
-    pub fn peek(&self) -> Option<u8> {
+    pub(crate) fn peek(&self) -> Option<u8> {
         self.rest.first().copied()
     }
 
     /// Reads one byte.
     #[inline]
-    pub fn byte(&mut self) -> Option<u8> {
+    pub(crate) fn byte(&mut self) -> Option<u8> {
         let (byte, rest) = self.rest.split_first()?;
         self.rest = rest;
         Some(*byte)
@@ -147,7 +147,7 @@ impl<'b> Unpacker<'b> {
 
     /// Reads a varint.
     #[inline]
-    pub fn varint(&mut self) -> Option<u64> {
+    pub(crate) fn varint(&mut self) -> Option<u64> {
         let mut number = 0;
         for at in 0..VARINT_MAX as u32 {
             let byte = self.byte()?;
@@ -163,7 +163,7 @@ impl<'b> Unpacker<'b> {
 
     /// Reads a length-prefixed string.
     #[inline]
-    pub fn text(&mut self) -> Option<&'b str> {
+    pub(crate) fn text(&mut self) -> Option<&'b str> {
         let len = usize::try_from(self.varint()?).ok()?;
         let (text, rest) = self.rest.split_at_checked(len)?;
         self.rest = rest;
@@ -172,7 +172,7 @@ impl<'b> Unpacker<'b> {
 
     /// Reads an entry.
     #[inline]
-    pub fn entry(&mut self) -> Option<Entry<'b>> {
+    pub(crate) fn entry(&mut self) -> Option<Entry<'b>> {
         let tag = Tag(self.byte()?);
         let shape = self.byte()?;
 

@@ -77,7 +77,7 @@ pub(super) fn write_string<'w, W: Sink>(out: &mut Out<'w, W>, write_content: imp
 
 /// Replies that only acknowledge the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Done {
+pub(crate) enum Done {
     /// `init_ok`
     #[default]
     Init,
@@ -100,7 +100,7 @@ pub enum Done {
 impl Done {
     /// The type of the reply.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Init => "init_ok",
             Self::Topology => "topology_ok",

@@ -9,7 +9,7 @@ use crate::wire::{BadField, Items, Key, Message, Out, Token, Why};
 
 /// Replies to requests that involve no data type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// `echo_ok`, from the payload
     Echo,
     /// `generate_ok`, the n-th of this epoch

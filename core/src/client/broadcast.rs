@@ -13,7 +13,7 @@ use crate::wire::{BadField, Items, Key, Message, Out, Scalar, Str, Token, Why};
 
 /// Replies to requests on the broadcast set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// `read_ok` with `messages`
     Messages,
     /// `read_ok` with a list as `value`

@@ -22,7 +22,11 @@ pub(crate) const UNKNOWN_INCARNATION: u64 = 0;
 ///
 /// # Errors
 /// The request is invalid, and the members remain unset.
-pub fn init<S: Application>(message: &Message<'_>, members: &mut Members<S>, limits: &Limits) -> Result<(), Problem> {
+pub(crate) fn init<S: Application>(
+    message: &Message<'_>,
+    members: &mut Members<S>,
+    limits: &Limits,
+) -> Result<(), Problem> {
     let done = set_members(message, members, limits);
     if done.is_err() {
         members.clear();

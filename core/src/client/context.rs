@@ -9,7 +9,7 @@ use crate::time::Now;
 use crate::wire::{BadField, Key, Why};
 
 /// The engine and the time, as passed to each request handler.
-pub struct Context<'c, S: Application> {
+pub(crate) struct Context<'c, S: Application> {
     /// The member that the clients talk to.
     pub engine: &'c mut Engine<S>,
     /// The time of the request.

@@ -8,7 +8,7 @@ use crate::wire::{BadField, Key, Message, Out, Token, integer};
 
 /// Replies to requests on the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// `read_ok`
     Value(i128),
     /// `gossip_status_ok`

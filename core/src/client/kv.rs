@@ -17,14 +17,14 @@ use crate::wire::{BadField, Key, Message, Out, Pairs, Scalar, Str, Token, Why};
 
 /// The two requests that read a key. Their replies differ only in the type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadRequest {
+pub(crate) enum ReadRequest {
     KvRead,
     Read,
 }
 
 /// Replies to requests on the key-value store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// `write_ok`
     Written {
         /// The timestamp of the write.

@@ -9,7 +9,7 @@ use crate::wire::Out;
 
 /// `members_ok`, as of the time of the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer(pub(super) Instant);
+pub(crate) struct Answer(pub(super) Instant);
 
 impl Answer {
     pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, source: &Source<'_, S>) {

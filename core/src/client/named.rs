@@ -18,7 +18,7 @@ pub(super) const SET_READ: &str = "set_read";
 
 /// `set_read_ok`, for the set whose name is the payload. The elements themselves may not fit there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer;
+pub(crate) struct Answer;
 
 impl Answer {
     pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, source: &Source<'_, S>) {

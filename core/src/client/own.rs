@@ -9,7 +9,7 @@ use crate::wire::{Body, Kind, Message, Out, Str};
 
 /// The reply of a handler, from the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer;
+pub(crate) struct Answer;
 
 impl Answer {
     pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
@@ -27,7 +27,7 @@ impl<S: Application> ClientProtocol<S> {
     /// # Errors
     /// The handler rejected the request, or no handler has this type.
     #[inline]
-    pub fn handle_own(
+    pub(crate) fn handle_own(
         &mut self,
         kind: Str<'_>,
         message: &Message<'_>,

@@ -6,7 +6,7 @@ use crate::wire::{BadField, Why};
 
 /// Why a request fails. Nothing changed, unless the error is a [`Problem::Own`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Problem {
+pub(crate) enum Problem {
     /// The message type is unknown. The reply names it.
     UnknownType,
     /// A field is missing or unusable.
@@ -107,7 +107,7 @@ impl Problem {
 
     /// The error code of the Maelstrom protocol.
     #[must_use]
-    pub const fn code(self) -> u64 {
+    pub(crate) const fn code(self) -> u64 {
         match self {
             Self::UnknownType | Self::NoBareRead => Self::NOT_SUPPORTED,
             #[cfg(not(feature = "serde"))]

@@ -37,7 +37,7 @@ struct QueuedReply {
 
 /// A FIFO queue of replies that wait for the disk.
 #[derive(Clone)]
-pub struct ReplyQueue<S: Storage> {
+pub(crate) struct ReplyQueue<S: Storage> {
     /// The replies before `first` have been released.
     replies: S::PerHeld<QueuedReply>,
     first: usize,

@@ -8,7 +8,7 @@ use crate::wire::{BadField, Key, Message, Out, Why};
 
 /// Replies to the gossip requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// `gossip_stats_ok`
     Stats,
     /// `gossip_round_ok`

@@ -12,7 +12,7 @@ use crate::storage::Buf;
 use crate::wire::{BadField, Items, Key, Message, Out, Scalar, Token, Why};
 
 /// Maximum number of operations in a transaction.
-pub const TXN_OPS_MAX: usize = 64;
+pub(crate) const TXN_OPS_MAX: usize = 64;
 
 /// One operation of a transaction.
 #[derive(Clone, Copy)]

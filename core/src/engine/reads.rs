@@ -25,7 +25,7 @@ type Miss = [u64; 2];
 /// Counts reads of the store and how many were stale. Tracks the reads of each key's current value, and the last 32
 /// reads of missing keys.
 #[derive(Clone)]
-pub struct StaleReads<S: Storage> {
+pub(crate) struct StaleReads<S: Storage> {
     by_slot: S::PerKey<Reads>,
     misses: Option<S::Keyed<[Miss; TRACKED_MISSES]>>,
     /// The number of reads of missing keys so far, which selects the next record of `misses`.

@@ -14,7 +14,7 @@ use crate::storage::{Buf, Storage};
 
 /// A set of members, valid for one digest in one view.
 #[derive(Clone)]
-pub struct Agreement<S: Storage> {
+pub(crate) struct Agreement<S: Storage> {
     /// One bit per member, indexed by rank.
     bits: S::NodeBits,
     ranks: Ranks<S>,
@@ -98,7 +98,7 @@ impl<S: Storage> Agreement<S> {
 
     /// Whether a member is known to have this node's state.
     #[must_use]
-    pub fn contains(&self, node: NodeIndex) -> bool {
+    pub(crate) fn contains(&self, node: NodeIndex) -> bool {
         let Some(rank) = self.ranks.rank(node) else { return false };
         self.bits.get(rank as usize / 64).is_some_and(|word| word >> (rank % 64) & 1 == 1)
     }
@@ -111,13 +111,13 @@ impl<S: Storage> Agreement<S> {
 
     /// The hash of the view for which the set is valid.
     #[must_use]
-    pub fn view(&self) -> u64 {
+    pub(crate) fn view(&self) -> u64 {
         self.view
     }
 
     /// The number of members known to have the state, including this node.
     #[must_use]
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.agreed
     }
 
@@ -128,13 +128,13 @@ impl<S: Storage> Agreement<S> {
 
     /// The number of members in the cluster.
     #[must_use]
-    pub fn nodes(&self) -> usize {
+    pub(crate) fn nodes(&self) -> usize {
         self.ranks.len()
     }
 
     /// Whether all members are in the set.
     #[must_use]
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.agreed == self.nodes()
     }
 
@@ -145,14 +145,14 @@ impl<S: Storage> Agreement<S> {
 
     /// The set as bits: the first member is the lowest bit of the first word.
     #[must_use]
-    pub fn words(&self) -> &[u64] {
+    pub(crate) fn words(&self) -> &[u64] {
         &self.bits
     }
 
     /// The number of hexadecimal digits that encode the set in a message. Each digit covers four members, lowest bit
     /// first.
     #[must_use]
-    pub fn digits(&self) -> usize {
+    pub(crate) fn digits(&self) -> usize {
         self.nodes().div_ceil(4)
     }
 

@@ -17,7 +17,7 @@ use crate::replicated::{Lane, Product, Replica, Status};
 use crate::storage::Storage;
 use crate::time::Instant;
 
-pub use selection::Page;
+pub(crate) use selection::Page;
 use selection::{Phase, Position, Selection};
 
 /// How long the digest of a peer is used for sending it older changes that it has not requested.
@@ -50,7 +50,7 @@ impl Sending {
 /// The receiver and purpose of the next message.
 #[derive(Debug)]
 #[must_use = "the peer waits until the message was written"]
-pub struct Plan {
+pub(crate) struct Plan {
     to: NodeIndex,
     reasons: Reasons,
     /// Whether this is the last message of the burst.
@@ -80,19 +80,19 @@ impl Plan {
 
     /// The receiver.
     #[must_use]
-    pub const fn to(&self) -> NodeIndex {
+    pub(crate) const fn to(&self) -> NodeIndex {
         self.to
     }
 
     /// The lane of the message.
     #[must_use]
-    pub fn lane(&self) -> Lane {
+    pub(crate) fn lane(&self) -> Lane {
         self.reasons.lane.unwrap_or(Lane::Push)
     }
 }
 
 /// The contents of a message to one peer, selected from the current state.
-pub struct Outgoing<'e, S: Product> {
+pub(crate) struct Outgoing<'e, S: Product> {
     gossip: &'e Gossip<S>,
     plan: &'e Plan,
     control: Option<Control>,
@@ -127,14 +127,14 @@ impl Extent {
 
 /// Which incarnations a message lists.
 #[derive(Clone, Copy, Debug)]
-pub struct Named {
+pub(crate) struct Named {
     /// The incarnations that the peer may be missing. An item is the index of a member.
     incarnations: Extent,
 }
 
 /// Which rows a digest lists.
 #[derive(Clone, Copy, Debug)]
-pub struct Listed {
+pub(crate) struct Listed {
     /// The required rows, such as those that have advanced and those of current epochs. An item is a step of the scan.
     rows: Extent,
     /// The past-epoch row at which the next digest resumes. `None` if the digest is only a sample.
@@ -143,7 +143,7 @@ pub struct Listed {
 
 /// Where the entries of a message ended.
 #[derive(Clone, Copy, Debug)]
-pub struct Ended {
+pub(crate) struct Ended {
     end: Position,
     /// The row at which the message ended. `first` is the row at which the scan started.
     row: u32,
@@ -167,7 +167,7 @@ impl<S: Product> Gossip<S> {
     /// Whether any message is queued.
     #[must_use]
     #[inline]
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.shared.peers.is_waiting()
     }
 
@@ -178,7 +178,7 @@ impl<S: Product> Gossip<S> {
     }
 
     /// Plans the next queued message, if there is one. `max` is the maximum message size in bytes.
-    pub fn plan(&mut self, replica: &Replica<S>, max: usize, now: Instant) -> Option<Plan> {
+    pub(crate) fn plan(&mut self, replica: &Replica<S>, max: usize, now: Instant) -> Option<Plan> {
         let (to, reasons) = self.shared.peers.first()?;
         let sum = replica.sum().short();
         self.shared.refresh(sum);
@@ -228,7 +228,7 @@ impl<S: Product> Gossip<S> {
     }
 
     /// Selects the contents of the planned message.
-    pub fn outgoing<'e>(&'e self, plan: &'e Plan, replica: &'e Replica<S>) -> Outgoing<'e, S> {
+    pub(crate) fn outgoing<'e>(&'e self, plan: &'e Plan, replica: &'e Replica<S>) -> Outgoing<'e, S> {
         let offer = self.offer(plan.to, plan.now);
         let selection = self.select(plan, &offer, replica);
         let start = self.sending.place.unwrap_or(selection.start());
@@ -365,7 +365,14 @@ impl<S: Product> Gossip<S> {
 
     /// Records that a message of `bytes` bytes was written. The next message to the peer resumes where this one ended.
     #[expect(clippy::needless_pass_by_value, reason = "taking ownership prevents reusing a plan")]
-    pub fn record_written(&mut self, plan: Plan, named: Named, ended: Ended, bytes: usize, replica: &mut Replica<S>) {
+    pub(crate) fn record_written(
+        &mut self,
+        plan: Plan,
+        named: Named,
+        ended: Ended,
+        bytes: usize,
+        replica: &mut Replica<S>,
+    ) {
         let Plan { to, reasons, sum, now, .. } = plan;
         let rows = &mut replica.causality.rows;
         let has_entries = ended.last.is_some();
@@ -495,13 +502,13 @@ impl Ended {
 impl<'e, S: Product> Outgoing<'e, S> {
     /// If the message has exactly one entry and that entry is a value of the set, returns the value.
     #[must_use]
-    pub fn only_value(&self) -> Option<Value<'e>> {
+    pub(crate) fn only_value(&self) -> Option<Value<'e>> {
         self.selection.only_value(self.start)
     }
 
     /// The peer's incarnation, if the peer runs this implementation.
     #[must_use]
-    pub fn incarnation_of_peer(&self) -> Option<u64> {
+    pub(crate) fn incarnation_of_peer(&self) -> Option<u64> {
         self.gossip.shared.view.incarnation(self.plan.to)
     }
 
@@ -509,7 +516,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
     /// decoding its messages. The view must also be complete: while incarnations are missing it changes so quickly that
     /// the peer might no longer recognize it.
     #[must_use]
-    pub fn shares_view(&self) -> bool {
+    pub(crate) fn shares_view(&self) -> bool {
         let Plan { to, is_member, notice, .. } = self.plan;
         let shared = &self.gossip.shared;
         *is_member
@@ -522,7 +529,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
     /// The rank of the row's node, and whether the row's epoch equals that node's newest known incarnation. `None` if
     /// the node is not a member.
     #[must_use]
-    pub fn rank(&self, row: &Row) -> Option<(u32, bool)> {
+    pub(crate) fn rank(&self, row: &Row) -> Option<(u32, bool)> {
         let shared = &self.gossip.shared;
         let rank = shared.ranks.rank(row.node)?;
         let is_current_epoch = shared.view.incarnation(row.node) == Some(row.epoch);
@@ -531,19 +538,19 @@ impl<'e, S: Product> Outgoing<'e, S> {
 
     /// The delivery control fields of the header, if the strategy is `relay`.
     #[must_use]
-    pub const fn control(&self) -> Option<Control> {
+    pub(crate) const fn control(&self) -> Option<Control> {
         self.control
     }
 
     /// The members known to have this node's state.
     #[must_use]
-    pub const fn agreement(&self) -> &'e Agreement<S> {
+    pub(crate) const fn agreement(&self) -> &'e Agreement<S> {
         &self.gossip.shared.agreement
     }
 
     /// This node's GC round, and the members it has reached in that round. `None` if this node knows of no deletion.
     #[must_use]
-    pub fn gc_round(&self) -> Option<(u32, &'e Agreement<S>)> {
+    pub(crate) fn gc_round(&self) -> Option<(u32, &'e Agreement<S>)> {
         self.gossip.gc_round(self.selection.replica)
     }
 
@@ -554,20 +561,20 @@ impl<'e, S: Product> Outgoing<'e, S> {
 
     /// Whether this node has recently refused entries.
     #[must_use]
-    pub fn refuses(&self) -> bool {
+    pub(crate) fn refuses(&self) -> bool {
         self.gossip.shared.refuses(self.plan.now)
     }
 
     /// Whether the row table has no space for the peer's current epoch.
     #[must_use]
-    pub fn has_no_row(&self) -> bool {
+    pub(crate) fn has_no_row(&self) -> bool {
         let to = self.plan.to;
         let epoch = self.gossip.shared.epoch(to);
         epoch.is_some_and(|epoch| !self.selection.replica.causality.rows.has_capacity_for_epoch(to, epoch))
     }
 
     /// Writes entries until the page is full. Apart from rumors, only rows listed in the digest are included.
-    pub fn entries(&self, listed: Listed, page: &mut impl Page) -> Ended {
+    pub(crate) fn entries(&self, listed: Listed, page: &mut impl Page) -> Ended {
         let (end, last) = self.selection.write(self.start, listed.rows.first_omitted(), page);
         let is_complete = end.phase == Phase::Done;
 

@@ -14,19 +14,19 @@ use crate::time::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DotRange {
     /// The row.
-    pub row: RowId,
+    pub(crate) row: RowId,
     /// The range starts after this sequence number.
-    pub from: u64,
+    pub(crate) from: u64,
     /// The last sequence number in the range.
-    pub to: u64,
+    pub(crate) to: u64,
     /// The peer that sent the range; `None` for a local change.
-    pub source: Option<NodeIndex>,
+    pub(crate) source: Option<NodeIndex>,
 }
 
 impl DotRange {
     /// The range of a single change.
     #[must_use]
-    pub const fn dot(dot: Dot, source: Option<NodeIndex>) -> Self {
+    pub(crate) const fn dot(dot: Dot, source: Option<NodeIndex>) -> Self {
         Self { row: dot.row, from: dot.seq - 1, to: dot.seq, source }
     }
 

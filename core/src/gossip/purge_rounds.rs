@@ -12,7 +12,7 @@ use crate::storage::Storage;
 
 impl<S: Storage> Gossip<S> {
     /// The current era, with which new tombstones are tagged. Query it again after every view change.
-    pub fn era(&mut self) -> u32 {
+    pub(crate) fn era(&mut self) -> u32 {
         let me = self.shared.me();
         let view = self.shared.view_name();
         let Some(gc) = self.shared.gc.as_deref_mut() else { return 0 };
@@ -28,7 +28,7 @@ impl<S: Storage> Gossip<S> {
 
     /// The latest era whose tombstones every member stores. Once the cluster has converged, that is any era. `sum` is
     /// this node's short digest.
-    pub fn confirmed_era(&mut self, sum: u64) -> u32 {
+    pub(crate) fn confirmed_era(&mut self, sum: u64) -> u32 {
         const ALL_ERAS: u32 = u32::MAX;
 
         self.shared.refresh(sum);
@@ -44,7 +44,7 @@ impl<S: Storage> Gossip<S> {
     /// Whether `epoch` may have ended, because its member has started again. The view reaches every node, whereas only
     /// the member itself could report that it has continued the epoch.
     #[must_use]
-    pub fn is_past(&self, node: NodeIndex, epoch: u64) -> bool {
+    pub(crate) fn is_past(&self, node: NodeIndex, epoch: u64) -> bool {
         let is_me = node == self.shared.me();
         let present = if is_me { self.shared.own.epoch() } else { self.shared.epoch(node).unwrap_or(0) };
         self.follows(Rule::PastLives) && epoch < present

@@ -53,10 +53,9 @@ impl Strategy {
         }
     }
 
-    #[doc(hidden)]
     /// Whether the strategy's message headers include a [`Control`](crate::header::Control).
     #[must_use]
-    pub const fn sends_control(self) -> bool {
+    pub(crate) const fn sends_control(self) -> bool {
         match self {
             Self::Rumor => false,
             Self::Relay => true,

@@ -58,7 +58,7 @@ impl<S: Storage> Members<S> {
     /// Creates an empty table with capacity for `nodes` ids of `id_bytes` bytes each.
     #[inline(always)]
     #[must_use]
-    pub fn new(nodes: usize, id_bytes: usize) -> Self {
+    pub(crate) fn new(nodes: usize, id_bytes: usize) -> Self {
         Self {
             bytes: S::IdBytes::with_limit(nodes.saturating_mul(id_bytes)),
             spans: S::PerNode::with_limit(nodes),
@@ -121,7 +121,7 @@ impl<S: Storage> Members<S> {
     ///
     /// # Errors
     /// The id is invalid, or the table is full. The caller must then call [`Members::clear`].
-    pub fn add(&mut self, id: &str) -> Result<(), NotACluster> {
+    pub(crate) fn add(&mut self, id: &str) -> Result<(), NotACluster> {
         if !is_valid_id(id, self.id_bytes) {
             return Err(NotACluster::BadId);
         }
@@ -145,7 +145,7 @@ impl<S: Storage> Members<S> {
     ///
     /// # Errors
     /// The ids do not form a valid cluster. The caller must then call [`Members::clear`].
-    pub fn finish(&mut self, me: &str) -> Result<(), NotACluster> {
+    pub(crate) fn finish(&mut self, me: &str) -> Result<(), NotACluster> {
         let Self { bytes, spans, .. } = self;
         heap_sort(spans, |a, b| bytes_of(bytes, a) < bytes_of(bytes, b));
         if spans.iter().zip(spans.iter().skip(1)).any(|(a, b)| bytes_of(bytes, a) == bytes_of(bytes, b)) {
@@ -162,7 +162,7 @@ impl<S: Storage> Members<S> {
     }
 
     /// Removes all ids.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.spans.clear();
         self.sorted.clear();
@@ -174,7 +174,7 @@ impl<S: Storage> Members<S> {
     ///
     /// # Errors
     /// The id is not among the members. Nothing changed.
-    pub fn set_me(&mut self, me: &str) -> Result<(), NotACluster> {
+    pub(crate) fn set_me(&mut self, me: &str) -> Result<(), NotACluster> {
         self.me = self.find(me).ok_or(NotACluster::Absent)?;
         Ok(())
     }
@@ -223,7 +223,7 @@ impl<S: Storage> Members<S> {
 
     /// A hash of all ids. It is equal on all nodes that have the same members.
     #[must_use]
-    pub fn fingerprint(&self) -> u32 {
+    pub(crate) fn fingerprint(&self) -> u32 {
         self.fingerprint
     }
 
@@ -241,12 +241,12 @@ impl<S: Storage> Members<S> {
     }
 
     /// The ids of all members, in bytewise order.
-    pub fn iter(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {
         self.ranks.iter().map(|node| self.id(node))
     }
 
     /// The ids of all known nodes, in index order.
-    pub fn all(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &str> {
         (0..self.known()).map(|at| self.id(NodeIndex(at as u32)))
     }
 
@@ -274,7 +274,7 @@ impl<S: Storage> Members<S> {
     ///
     /// # Errors
     /// The table is full, or the id is invalid.
-    pub fn add_node(&mut self, id: &str) -> Result<NodeIndex, NotACluster> {
+    pub(crate) fn add_node(&mut self, id: &str) -> Result<NodeIndex, NotACluster> {
         if let Some(known) = self.find(id) {
             return Ok(known);
         }
@@ -308,7 +308,7 @@ impl<S: Storage> Members<S> {
     }
 
     /// Adds a node to the membership, or removes it. O(nodes).
-    pub fn set_member(&mut self, node: NodeIndex, is_member: bool) {
+    pub(crate) fn set_member(&mut self, node: NodeIndex, is_member: bool) {
         if self.ranks.contains(node) == is_member {
             return;
         }
@@ -323,14 +323,14 @@ impl<S: Storage> Members<S> {
 
     /// Looks up a node by id, trying `expected` first because messages list members in order.
     #[must_use]
-    pub fn find_at(&self, expected: NodeIndex, id: &str) -> Option<NodeIndex> {
+    pub(crate) fn find_at(&self, expected: NodeIndex, id: &str) -> Option<NodeIndex> {
         let is_expected = self.spans.get(expected.at()).is_some_and(|span| self.text(span) == id.as_bytes());
         if is_expected { Some(expected) } else { self.find(id) }
     }
 
     /// Parses a row name into node and epoch: `"n1"` is epoch 0 of node `n1`, and `"n1@k"` is its epoch k.
     #[must_use]
-    pub fn find_row(&self, name: &str) -> Option<(NodeIndex, u64)> {
+    pub(crate) fn find_row(&self, name: &str) -> Option<(NodeIndex, u64)> {
         match split_row(name) {
             Some((id, incarnation)) => Some((self.find(id)?, incarnation)),
             None => Some((self.find(name)?, 0)),

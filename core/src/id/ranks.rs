@@ -25,32 +25,26 @@ impl<S: Storage> Ranks<S> {
     /// Creates the ranks of `count` initial members.
     #[inline(always)]
     #[must_use]
-    pub fn of(count: usize) -> Self {
+    pub(crate) fn of(count: usize) -> Self {
         Self { count, nodes: S::Changing::with_limit(0), ranks: S::Changing::with_limit(0) }
     }
 
     /// The number of members.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count
-    }
-
-    /// Whether there are no members.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.count == 0
     }
 
     /// Whether a node is a member.
     #[must_use]
-    pub fn contains(&self, node: NodeIndex) -> bool {
+    pub(crate) fn contains(&self, node: NodeIndex) -> bool {
         self.rank(node).is_some()
     }
 
     /// The rank of a member.
     #[must_use]
     #[inline]
-    pub fn rank(&self, node: NodeIndex) -> Option<u32> {
+    pub(crate) fn rank(&self, node: NodeIndex) -> Option<u32> {
         if !S::MEMBERS_CHANGE {
             // With fixed membership, every known node is a member.
             return Some(node.0);
@@ -81,7 +75,7 @@ impl<S: Storage> Ranks<S> {
 
     /// The members' indices, ordered by rank. Empty while indices equal ranks.
     #[must_use]
-    pub fn numbers(&self) -> &[u32] {
+    pub(crate) fn numbers(&self) -> &[u32] {
         &self.nodes
     }
 

@@ -26,9 +26,8 @@ use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
 
 use places::Places;
-pub use record::{
-    Clock, Clocks, Entries, Ids, Incarnation, KEYSPACE_VERSION, PLAIN_VERSION, Record, Records, RowName, version,
-};
+pub(crate) use record::{Clock, Clocks, Entries, Ids, Incarnation, KEYSPACE_VERSION, PLAIN_VERSION, RowName, version};
+pub use record::{Record, Records};
 
 /// Maximum delay before a peer's change is written, in milliseconds. A local change causes an earlier write.
 const WRITE_DELAY_MS: u64 = 250;
@@ -100,7 +99,7 @@ struct Progress {
 
 /// The in-memory bookkeeping for a node's log.
 #[derive(Clone)]
-pub struct Journal<S: Storage> {
+pub(crate) struct Journal<S: Storage> {
     /// The number of the next batch.
     next: u64,
     in_flight: Option<InFlight>,
@@ -141,7 +140,7 @@ opaque_debug!(impl[S: Storage] Journal<S>, "Journal");
 impl<S: Storage> Journal<S> {
     /// Creates the journal of an empty log.
     #[must_use]
-    pub fn new(limits: &Limits, saves_before_sending: bool) -> Self {
+    pub(crate) fn new(limits: &Limits, saves_before_sending: bool) -> Self {
         Self {
             next: 1,
             nodes: 0,
@@ -175,7 +174,7 @@ impl<S: Storage> Journal<S> {
 
     /// Resumes a recovered log. `next` is the number of the next batch, the pair comes from the last completed
     /// checkpoint (its first batch and its size), and `bytes` is the total size of all batches.
-    pub fn recovered(
+    pub(crate) fn recovered(
         &mut self,
         rows: &Rows<S>,
         next: u64,
@@ -205,20 +204,20 @@ impl<S: Storage> Journal<S> {
     /// number.
     #[inline(always)]
     #[must_use]
-    pub fn withholds(&self, incarnation: u64) -> bool {
+    pub(crate) fn withholds(&self, incarnation: u64) -> bool {
         !self.has_logged_start || self.incarnation.incarnation != incarnation
     }
 
     /// The number of nodes named in the log.
     #[inline(always)]
     #[must_use]
-    pub fn nodes(&self) -> usize {
+    pub(crate) fn nodes(&self) -> usize {
         self.nodes
     }
 
     /// Makes the next batch due immediately.
     #[cold]
-    pub fn expedite(&mut self, now: Instant) {
+    pub(crate) fn expedite(&mut self, now: Instant) {
         self.progress.save_at = Some(now);
     }
 
@@ -250,31 +249,31 @@ impl<S: Storage> Journal<S> {
     /// Whether the disk has the first incarnation of this process.
     #[inline(always)]
     #[must_use]
-    pub fn has_logged_start(&self) -> bool {
+    pub(crate) fn has_logged_start(&self) -> bool {
         self.has_logged_start
     }
 
     /// Whether the last write failed because the disk was full.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.retry_at.is_some()
     }
 
     /// Whether a batch is in flight, due or scheduled.
     #[must_use]
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.in_flight.is_some() || self.progress.save_at.is_some() || !self.has_logged_start
     }
 
     /// Delays local changes after recovery, because peers may have dots of this node that the disk is missing.
-    pub fn wait_for_peers(&mut self, now: Instant) {
+    pub(crate) fn wait_for_peers(&mut self, now: Instant) {
         self.unchecked_until = Some(now.plus_ms(PEER_CHECK_TIMEOUT_MS));
     }
 
     /// Whether local changes are delayed by [`Journal::wait_for_peers`].
     #[must_use]
     #[inline]
-    pub fn waits_for_peers(&self) -> bool {
+    pub(crate) fn waits_for_peers(&self) -> bool {
         self.unchecked_until.is_some()
     }
 
@@ -284,7 +283,7 @@ impl<S: Storage> Journal<S> {
     }
 
     /// Shortens the wait after a peer has reported which of this node's dots it has.
-    pub fn heard_from_a_peer(&mut self, now: Instant) {
+    pub(crate) fn heard_from_a_peer(&mut self, now: Instant) {
         let Some(until) = self.unchecked_until else { return };
         let waited_ms = PEER_CHECK_TIMEOUT_MS.saturating_sub(until.ms_since(now));
         let remaining_ms = ((PEER_TIMEOUT_FACTOR - 1) * waited_ms).max(MIN_PEER_TIMEOUT_MS);
@@ -293,7 +292,7 @@ impl<S: Storage> Journal<S> {
 
     /// Allows local changes to be written to the log. Called once all peers have reported which of this node's dots
     /// they have.
-    pub fn heard_from_peers(&mut self) {
+    pub(crate) fn heard_from_peers(&mut self) {
         self.unchecked_until = None;
     }
 
@@ -305,7 +304,7 @@ impl<S: Storage> Journal<S> {
     /// When the next batch is due if no input arrives; `None` while a batch is in flight. `changes` is whether local
     /// changes are staged.
     #[must_use]
-    pub fn next_timeout(&self, changes: bool) -> Option<Instant> {
+    pub(crate) fn next_timeout(&self, changes: bool) -> Option<Instant> {
         if self.in_flight.is_some() {
             return None;
         }
@@ -317,7 +316,7 @@ impl<S: Storage> Journal<S> {
     /// Whether a batch is due. `changes` is whether local changes are staged, and `incarnation` is the current one.
     #[must_use]
     #[inline]
-    pub fn is_due(&self, changes: bool, incarnation: u64, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, changes: bool, incarnation: u64, now: Instant) -> bool {
         self.in_flight.is_none() && self.is_due_now(changes, incarnation, now)
     }
 
@@ -350,7 +349,7 @@ impl<S: Storage> Journal<S> {
     /// Records that a remote entry changed the state, affecting the dots of `row` after `from`. The change is written
     /// within [`WRITE_DELAY_MS`].
     #[inline]
-    pub fn touched(&mut self, row: RowId, from: u64, now: Instant) {
+    pub(crate) fn touched(&mut self, row: RowId, from: u64, now: Instant) {
         for saved in [&mut self.saved, &mut self.saved_before] {
             if let Some(saved) = saved.get_mut(row.at()) {
                 // During a repair, an entry can arrive for a dot that is already saved.
@@ -377,7 +376,7 @@ impl<S: Storage> Journal<S> {
     /// The record normally waits for the next batch. On a node that saves before sending, it makes that batch due.
     /// Such a node often loses power, and would start with tombstones whose slots its peers have given to new keys. It
     /// could then neither store those keys, nor converge in order to purge again.
-    pub fn log_purge(&mut self, tombstone: &Entry<'_>) -> bool {
+    pub(crate) fn log_purge(&mut self, tombstone: &Entry<'_>) -> bool {
         self.log_purges([*tombstone].into_iter())
     }
 
@@ -400,7 +399,7 @@ impl<S: Storage> Journal<S> {
     }
 
     /// Confirms that a batch is durable. Returns false if `number` is not the batch in flight.
-    pub fn confirm(&mut self, number: u64) -> bool {
+    pub(crate) fn confirm(&mut self, number: u64) -> bool {
         let Some(InFlight { incarnation, nodes, .. }) =
             self.in_flight.take_if(|in_flight| in_flight.batch.number == number)
         else {
@@ -435,7 +434,7 @@ impl<S: Storage> Journal<S> {
 
     /// Records that the local changes with dots in `(from, to]`, which are already in the log, were merged into the
     /// state.
-    pub fn merged_own(&mut self, row: RowId, from: u64, to: u64) {
+    pub(crate) fn merged_own(&mut self, row: RowId, from: u64, to: u64) {
         // If a checkpoint starts with the next batch, it replaces the part of the log that contains these changes.
         // Leave them marked as unsaved, so that the checkpoint writes them again.
         if !self.next_batch_starts_checkpoint() && self.saved_up_to(row) >= from {
@@ -445,12 +444,12 @@ impl<S: Storage> Journal<S> {
 
     /// Whether the disk has all of the state.
     #[must_use]
-    pub fn has_whole_state(&self) -> bool {
+    pub(crate) fn has_whole_state(&self) -> bool {
         self.progress.save_at.is_none() && self.in_flight.is_none_or(|in_flight| !in_flight.completes_save)
     }
 
     /// Rolls back the batch in flight because the disk was full. Returns false if `number` is not the batch in flight.
-    pub fn reject(&mut self, number: u64, now: Instant) -> bool {
+    pub(crate) fn reject(&mut self, number: u64, now: Instant) -> bool {
         let is_in_flight = self.in_flight.is_some_and(|in_flight| in_flight.batch.number == number);
         if is_in_flight {
             self.cancel();
@@ -494,7 +493,7 @@ impl<S: Storage> Journal<S> {
 
     /// Starts a checkpoint unless one is in progress. If a batch is in flight, the checkpoint starts once that batch is
     /// confirmed or rejected.
-    pub fn compact(&mut self) {
+    pub(crate) fn compact(&mut self) {
         if self.in_flight.is_some() {
             self.wants_checkpoint = true;
         } else if !self.progress.checkpointing {
@@ -504,7 +503,7 @@ impl<S: Storage> Journal<S> {
 
     /// Starts a new checkpoint with the next batch, even if one is in progress. A batch in flight is not part of the
     /// new checkpoint.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         if self.in_flight.is_some() {
             self.wants_restart = true;
         } else {

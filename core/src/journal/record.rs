@@ -8,13 +8,13 @@ use crate::causality::packed::{Unpacker, VARINT_MAX, pack, varint};
 use crate::output::{Sink, SinkFull};
 
 /// The record version of the plain map. A node refuses a log whose version it does not support.
-pub const PLAIN_VERSION: u64 = 1;
+pub(crate) const PLAIN_VERSION: u64 = 1;
 /// The record version of the keyspace. Version 2, which it still reads, added clocks, deadlines and marks beyond the
 /// frontier. This one adds holes.
-pub const KEYSPACE_VERSION: u64 = 3;
+pub(crate) const KEYSPACE_VERSION: u64 = 3;
 
 /// The record version that a node writes, which is also the highest one that it reads.
-pub const fn version(uses_keyspace: bool) -> u64 {
+pub(crate) const fn version(uses_keyspace: bool) -> u64 {
     if uses_keyspace { KEYSPACE_VERSION } else { PLAIN_VERSION }
 }
 
@@ -45,38 +45,38 @@ const DEADLINE: u8 = 0xfd;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowName {
     /// The node's position.
-    pub node: u32,
+    pub(crate) node: u32,
     /// The node's epoch.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
 }
 
 /// The state of the last incarnation that a node needs in order to start the next one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Incarnation {
     /// The number of the incarnation.
-    pub incarnation: u64,
+    pub(crate) incarnation: u64,
     /// The epoch in which the incarnation creates its dots.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The largest timestamp that the node's clock issued or saw, in microseconds.
-    pub clock_us: u64,
+    pub(crate) clock_us: u64,
     /// The GC watermark: the latest timestamp among purged tombstones, in microseconds.
-    pub floor_us: u64,
+    pub(crate) floor_us: u64,
 }
 
 /// The uptime clock on which deadlines are stored, and how it relates to wall time. All values are microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Clock {
     /// The uptime when the batch was written.
-    pub uptime_us: u64,
+    pub(crate) uptime_us: u64,
     /// The latest uptime that does not depend on an unverified wall clock.
-    pub anchor_uptime_us: u64,
+    pub(crate) anchor_uptime_us: u64,
     /// The wall clock at that uptime; 0 if there was none.
-    pub anchor_wall_us: u64,
+    pub(crate) anchor_wall_us: u64,
 }
 
 /// The clock records of a batch. The second is written only if it differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Clocks {
+pub(crate) struct Clocks {
     /// With the node's own wall clock.
     pub own: Clock,
     /// With the median of the members' wall clocks.
@@ -151,7 +151,7 @@ impl<'r> Iterator for Ids<'r> {
 #[derive(Clone, Copy, Debug)]
 pub struct Entries<'r> {
     /// The row.
-    pub row: RowName,
+    pub(crate) row: RowName,
     next: u64,
     deadline_us: Option<u64>,
     from: Unpacker<'r>,
@@ -160,13 +160,13 @@ pub struct Entries<'r> {
 impl Entries<'_> {
     /// The sequence number of the next entry. At the end, the last entry's number plus one.
     #[must_use]
-    pub const fn next_seq(&self) -> u64 {
+    pub(crate) const fn next_seq(&self) -> u64 {
         self.next
     }
 
     /// The deadline of the entry that was returned last, on the uptime clock.
     #[must_use]
-    pub const fn deadline_us(&self) -> Option<u64> {
+    pub(crate) const fn deadline_us(&self) -> Option<u64> {
         self.deadline_us
     }
 }

@@ -18,18 +18,11 @@ pub(crate) enum Purge {
 }
 
 impl<S: Storage> LwwMap<S> {
-    #[doc(hidden)]
-    /// Purges the tombstones of all eras up to `era` and frees their slots. The caller defines what an era is, and must
-    /// ensure that no write older than these tombstones arrives afterwards.
+    /// Purges the tombstones of all eras up to `era` and frees their slots, but leaves as many as the map keeps. The
+    /// caller must ensure that no write older than these tombstones arrives afterwards.
     ///
-    /// `may_go` is called with each slot and its entry, and stops the purge by returning false. Returns the latest
-    /// purged timestamp. Each purged tombstone costs as much as superseding an entry.
-    pub fn forget(&mut self, era: u32, mut may_go: impl FnMut(u32, &Entry<'_>) -> bool) -> GcWatermark {
-        self.purge_up_to(era, |slot, _, tombstone| if may_go(slot, tombstone) { Purge::Now } else { Purge::Stop })
-    }
-
-    /// Like [`LwwMap::forget`], but `decide` also gets the dot of each tombstone, and can skip it. Both leave as many
-    /// tombstones as the map [keeps](super::kept).
+    /// `decide` is called with the slot, the dot and the entry of each tombstone. Returns the latest purged timestamp.
+    /// Each purged tombstone costs as much as superseding an entry.
     pub(crate) fn purge_up_to(
         &mut self,
         era: u32,
@@ -116,17 +109,12 @@ impl<S: Storage> LwwMap<S> {
         slot.is_none_or(|slot| suggests_purge(slot) && !self.is_superseded(causality, dot, &decoded, slot))
     }
 
-    #[doc(hidden)]
     /// Replaces the values in `(from, to]` that are at or below the GC watermark with tombstones. Called when a peer
-    /// with the same version vector has no entries in that range, which proves that they were deleted. Returns the
-    /// sequence number before the first replaced value, if any. O(log entries) per value.
-    pub fn infer_deletions(&mut self, causality: &Causality<S>, row: RowId, from: u64, to: u64) -> Option<u64> {
-        self.infer_each_deletion(causality, row, from, to, |_| {})
-    }
-
-    /// Like [`LwwMap::infer_deletions`], and calls `deleted` with the dot of each replaced value. The tombstone keeps
-    /// that dot.
-    pub(crate) fn infer_each_deletion(
+    /// with the same version vector has no entries in that range, which proves that they were deleted.
+    ///
+    /// Calls `deleted` with the dot of each replaced value, which the tombstone keeps. Returns the sequence number
+    /// before the first one, if any. O(log entries) per value.
+    pub(crate) fn infer_deletions(
         &mut self,
         causality: &Causality<S>,
         row: RowId,

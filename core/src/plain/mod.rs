@@ -17,5 +17,5 @@
 //! the tombstone queue, kept tombstones, headroom and archives.
 
 pub(crate) mod engine;
-mod map;
+pub(crate) mod map;
 pub(crate) mod rounds;

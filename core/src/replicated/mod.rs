@@ -33,16 +33,20 @@ pub use change::Change;
 pub use counter::{Counter, Sign};
 #[cfg(feature = "alloc")]
 pub(crate) use map::{Edit, EntryCursor, Location, Position};
-pub use map::{Fill, GcWatermark, LwwMap, Needs, StoreBudget, StoreCharges, StoreFill};
-pub(crate) use map::{Headroom, Known, Space};
-pub use membership::{Membership, Status, evicted_incarnation, eviction_number};
+pub use map::{Fill, GcWatermark, LwwMap, StoreBudget, StoreCharges, StoreFill};
+pub(crate) use map::{Headroom, Known, Needs, Space};
+pub(crate) use membership::eviction_number;
+pub use membership::{Membership, Status, evicted_incarnation};
 pub use product::Product;
-pub use replica::{Accepted, Outcome, Replica};
-pub use reserved::{Expiring, NAMES_BYTES_MAX, ReservedKey};
-pub(crate) use reserved::{KeyText, Named, counterpart, has_generation, is_reserved, writer_node};
+pub(crate) use replica::Accepted;
+pub use replica::{Outcome, Replica};
+pub use reserved::{Expiring, ReservedKey};
+pub(crate) use reserved::{KeyText, NAMES_BYTES_MAX, Named, counterpart, has_generation, is_reserved, writer_node};
 pub use set::BroadcastSet;
-pub use staged::{Committed, Mark, Waiting};
-pub use store::{Cursor, Store};
+pub(crate) use staged::Committed;
+pub use staged::Waiting;
+pub(crate) use store::Cursor;
+pub use store::Store;
 pub use write_error::WriteError;
 
 /// How the changes of a data type are sent under the `rumor` strategy.

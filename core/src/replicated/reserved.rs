@@ -24,7 +24,7 @@ use crate::storage::{Text, append};
 pub(super) const MARK: &str = "\u{fdd0}";
 
 /// The maximum length in bytes of a counter's name, or of a set's name and an element together, measured as JSON.
-pub const NAMES_BYTES_MAX: usize = 160;
+pub(crate) const NAMES_BYTES_MAX: usize = 160;
 
 /// A buffer for building a reserved key.
 pub(crate) type KeyText = heapless::String<{ NAMES_BYTES_MAX + crate::storage::ID_BYTES_MAX + 48 }>;
@@ -193,7 +193,7 @@ pub struct Expiring<'a> {
 
 impl<'a> Expiring<'a> {
     /// The longest TTL in milliseconds, about 136 years.
-    pub const TTL_MS_MAX: u64 = u32::MAX as u64 * 1_000;
+    pub(crate) const TTL_MS_MAX: u64 = u32::MAX as u64 * 1_000;
 
     /// A value with a TTL, which is limited to [`Expiring::TTL_MS_MAX`].
     pub(crate) fn new(value: Value<'a>, ttl_ms: u64) -> Self {

@@ -13,7 +13,7 @@ pub struct Cursor([Option<At>; TYPES]);
 impl Cursor {
     /// Whether no entry follows.
     #[must_use]
-    pub fn is_at_end(&self) -> bool {
+    pub(crate) fn is_at_end(&self) -> bool {
         self.0.iter().all(Option::is_none)
     }
 

@@ -363,7 +363,7 @@ pub struct HeapText {
 impl HeapText {
     /// Creates an empty string with capacity for `limit` bytes.
     #[must_use]
-    pub fn with_limit(limit: usize) -> Self {
+    pub(crate) fn with_limit(limit: usize) -> Self {
         Self { text: String::with_capacity(limit), limit }
     }
 }

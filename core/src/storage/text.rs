@@ -34,7 +34,7 @@ pub(crate) fn append(text: &mut impl Text, formatted: core::fmt::Arguments<'_>) 
 }
 
 /// The maximum number of strings in one entry or request.
-pub const TEXTS: usize = 3;
+pub(crate) const TEXTS: usize = 3;
 
 /// Scratch space for unescaping the strings of an entry or request. Strings without escapes do not need it.
 pub trait Scratch: Clone {

@@ -9,7 +9,7 @@ use crate::storage::Text;
 
 /// What is wrong with a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub(crate) enum Why {
     /// The field is missing.
     Missing,
     /// The field occurs twice.
@@ -53,9 +53,9 @@ pub enum Why {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadField {
     /// The field.
-    pub key: Key,
+    pub(crate) key: Key,
     /// What is wrong with the field.
-    pub why: Why,
+    pub(crate) why: Why,
 }
 
 /// An integer or a string, as it is written in the line.
@@ -71,7 +71,7 @@ impl<'a> Scalar<'a> {
     /// The token as a scalar, if it is an integer in the range of `i64` or a string.
     #[must_use]
     #[inline]
-    pub fn of(token: Token<'a>) -> Option<Self> {
+    pub(crate) fn of(token: Token<'a>) -> Option<Self> {
         match token {
             Token::Int(int) => Some(Self::Int(int)),
             Token::Text(text) => Some(Self::Text(text)),
@@ -84,7 +84,7 @@ impl<'a> Scalar<'a> {
     /// Converts to a [`Value`], unescaping into `scratch`. Returns `None` if the string does not fit there.
     #[must_use]
     #[inline]
-    pub fn value<'s>(&self, scratch: &'s mut impl Text) -> Option<Value<'s>>
+    pub(crate) fn value<'s>(&self, scratch: &'s mut impl Text) -> Option<Value<'s>>
     where
         'a: 's,
     {
@@ -99,7 +99,7 @@ impl<'a> Scalar<'a> {
 ///
 /// # Errors
 /// The token is not an integer, or is out of range.
-pub fn integer(token: Token<'_>, min: i64, max: i64) -> Result<i64, Why> {
+pub(crate) fn integer(token: Token<'_>, min: i64, max: i64) -> Result<i64, Why> {
     match token {
         Token::Int(int) if (min..=max).contains(&int) => Ok(int),
         Token::Int(_) | Token::Big(_) => Err(Why::OutOfRange { min, max }),
@@ -131,7 +131,7 @@ impl<'a> Message<'a> {
     /// # Errors
     /// The field is missing or has another type.
     #[inline]
-    pub fn scalar(&self, key: Key) -> Result<Scalar<'a>, BadField> {
+    pub(crate) fn scalar(&self, key: Key) -> Result<Scalar<'a>, BadField> {
         Scalar::of(self.need(key)?).ok_or(BadField { key, why: Why::Not("a 64-bit integer or a string") })
     }
 
@@ -139,7 +139,7 @@ impl<'a> Message<'a> {
     ///
     /// # Errors
     /// The field is missing, not an integer, or outside `min..=max`.
-    pub fn int(&self, key: Key, min: i64, max: i64) -> Result<i64, BadField> {
+    pub(crate) fn int(&self, key: Key, min: i64, max: i64) -> Result<i64, BadField> {
         integer(self.need(key)?, min, max).map_err(|why| BadField { key, why })
     }
 
@@ -147,7 +147,7 @@ impl<'a> Message<'a> {
     ///
     /// # Errors
     /// The field is missing or has another type.
-    pub fn text(&self, key: Key) -> Result<Str<'a>, BadField> {
+    pub(crate) fn text(&self, key: Key) -> Result<Str<'a>, BadField> {
         match self.need(key)? {
             Token::Text(text) => Ok(text),
             _ => Err(BadField { key, why: Why::Not("a string") }),
@@ -158,7 +158,7 @@ impl<'a> Message<'a> {
     ///
     /// # Errors
     /// The field is missing or has another type.
-    pub fn list(&self, key: Key) -> Result<Items<'a>, BadField> {
+    pub(crate) fn list(&self, key: Key) -> Result<Items<'a>, BadField> {
         match self.need(key)? {
             Token::Array(array) => Ok(Items::new(array)),
             _ => Err(BadField { key, why: Why::Not("a list") }),
@@ -169,7 +169,7 @@ impl<'a> Message<'a> {
     ///
     /// # Errors
     /// The field is missing or has another type.
-    pub fn object(&self, key: Key) -> Result<Pairs<'a>, BadField> {
+    pub(crate) fn object(&self, key: Key) -> Result<Pairs<'a>, BadField> {
         match self.need(key)? {
             Token::Object(object) => Ok(Pairs::new(object)),
             _ => Err(BadField { key, why: Why::Not("an object") }),

@@ -17,12 +17,15 @@ use super::json::Str;
 use super::names::Kind;
 use crate::output::Sink;
 
-pub use crate::header::{Ack, Control, Digits, GcRound, Header, Holders, LevelHeader, Probe, ProbeKind, Refuses, Want};
-pub use compact::{Compact, Packed};
+pub(crate) use crate::header::{Ack, Control, Digits, LevelHeader, Probe, Refuses, Want};
+pub use crate::header::{GcRound, Header, Holders, ProbeKind};
+pub use compact::Compact;
 pub use form::{Form, Json, Name, RowName};
 pub use note::Note;
-pub use read::{Foreign, Inbound, Line, Lists, ReadChunks, Received, Search};
-pub use writer::{Data, List, SizeLimit, Writer};
+pub(crate) use read::{Foreign, Search};
+pub use read::{Inbound, Lists, ReadChunks, Received};
+pub(crate) use writer::Data;
+pub use writer::{SizeLimit, Writer};
 
 /// Placeholder for an incarnation that the message omits because the view determines it.
 const OF_VIEW: u64 = u64::MAX;
@@ -66,7 +69,7 @@ impl Header<'_> {
     /// Writes the fields before the lists, including the name of the sender's `relay`. An explicit member set is
     /// written only if it ends before byte `until` of the message. The set of all members is a single word and always
     /// fits.
-    pub fn encode<W: Sink>(&self, out: &mut Out<'_, W>, relay: Option<RowName<'_>>, until: usize) {
+    pub(crate) fn encode<W: Sink>(&self, out: &mut Out<'_, W>, relay: Option<RowName<'_>>, until: usize) {
         out.str(INC);
         match &self.level {
             None => out.unsigned(self.incarnation),
@@ -175,7 +178,7 @@ impl Header<'_> {
     }
 
     /// Writes the fields after the lists, and terminates the line.
-    pub fn encode_end<W: Sink>(&self, out: &mut Out<'_, W>) {
+    pub(crate) fn encode_end<W: Sink>(&self, out: &mut Out<'_, W>) {
         if self.full {
             out.str(FULL);
         }

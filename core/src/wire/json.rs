@@ -112,7 +112,7 @@ impl Recorder for () {
 
 /// A cursor over one line.
 #[derive(Clone, Debug)]
-pub struct Scanner<'a> {
+pub(crate) struct Scanner<'a> {
     bytes: &'a [u8],
     at: usize,
 }
@@ -120,13 +120,13 @@ pub struct Scanner<'a> {
 impl<'a> Scanner<'a> {
     /// A cursor at the start of `bytes`.
     #[must_use]
-    pub const fn new(bytes: &'a [u8]) -> Self {
+    pub(crate) const fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, at: 0 }
     }
 
     /// The number of bytes consumed.
     #[must_use]
-    pub const fn position(&self) -> usize {
+    pub(crate) const fn position(&self) -> usize {
         self.at
     }
 
@@ -147,7 +147,7 @@ impl<'a> Scanner<'a> {
 
     /// Skips white space.
     #[inline]
-    pub fn white(&mut self) {
+    pub(crate) fn white(&mut self) {
         while matches!(self.peek(), b' ' | b'\t' | b'\n' | b'\r') {
             self.at += 1;
         }
@@ -155,7 +155,7 @@ impl<'a> Scanner<'a> {
 
     /// Consumes `byte` if it is next, and returns whether it was.
     #[inline]
-    pub fn eat(&mut self, byte: u8) -> bool {
+    pub(crate) fn eat(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == byte && byte != 0;
         self.at += usize::from(is_next);
         is_next
@@ -166,7 +166,7 @@ impl<'a> Scanner<'a> {
     /// # Errors
     /// The next byte is different.
     #[inline]
-    pub fn expect(&mut self, byte: u8) -> Scanned<()> {
+    pub(crate) fn expect(&mut self, byte: u8) -> Scanned<()> {
         if self.eat(byte) { Ok(()) } else { Err(self.syntax_error()) }
     }
 
@@ -174,7 +174,7 @@ impl<'a> Scanner<'a> {
     ///
     /// # Errors
     /// Other characters remain.
-    pub fn end(&mut self) -> Scanned<()> {
+    pub(crate) fn end(&mut self) -> Scanned<()> {
         self.white();
         if self.at == self.bytes.len() { Ok(()) } else { Err(self.syntax_error()) }
     }
@@ -193,7 +193,7 @@ impl<'a> Scanner<'a> {
     /// # Errors
     /// The input does not continue with a key and a colon.
     #[inline]
-    pub fn key(&mut self) -> Scanned<Str<'a>> {
+    pub(crate) fn key(&mut self) -> Scanned<Str<'a>> {
         self.white();
         let key = self.string()?;
         self.white();
@@ -207,7 +207,7 @@ impl<'a> Scanner<'a> {
     /// # Errors
     /// The input does not continue with a valid string.
     #[inline]
-    pub fn string(&mut self) -> Scanned<Str<'a>> {
+    pub(crate) fn string(&mut self) -> Scanned<Str<'a>> {
         self.expect(b'"')?;
 
         let start = self.at;
@@ -287,7 +287,7 @@ impl<'a> Scanner<'a> {
     /// # Errors
     /// The value is invalid JSON or nested too deeply.
     #[inline]
-    pub fn value(&mut self, depth: u32) -> Scanned<Token<'a>> {
+    pub(crate) fn value(&mut self, depth: u32) -> Scanned<Token<'a>> {
         self.recorded_value(depth, &mut ())
     }
 

@@ -153,7 +153,7 @@ impl Kind {
 
     /// Whether `name` is not a built-in message type.
     #[must_use]
-    pub const fn is_free(name: &str) -> bool {
+    pub(crate) const fn is_free(name: &str) -> bool {
         let mut at = 0;
         while at < Self::ALL.len() {
             if same(Self::ALL[at].name().as_bytes(), name.as_bytes()) {

@@ -9,7 +9,7 @@ use crate::output::{Sink, SinkFull};
 /// A short string at the start of a fully initialized block of `N` bytes, where `N` is at most 255. Copying the whole
 /// block copies the string with a fixed-size move, whatever its length.
 #[derive(Clone, Copy, Debug)]
-pub struct Short<const N: usize> {
+pub(crate) struct Short<const N: usize> {
     pub(super) block: [u8; N],
     pub(super) len: u8,
 }
@@ -25,25 +25,25 @@ impl<const N: usize> Short<N> {
     /// The string's bytes.
     #[must_use]
     #[inline]
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         self.block.get(..self.len()).unwrap_or(&[])
     }
 
     /// The length in bytes.
     #[must_use]
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         usize::from(self.len)
     }
 
     /// Whether the string is empty.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Replaces the contents with `text`. Returns false, leaving the string empty, if `text` is too long.
-    pub fn assign(&mut self, text: &[u8]) -> bool {
+    pub(crate) fn assign(&mut self, text: &[u8]) -> bool {
         self.clear();
         self.put(text).is_ok()
     }
@@ -51,7 +51,7 @@ impl<const N: usize> Short<N> {
     /// Replaces the contents with the JSON encoding of `id`. Returns false if the id is empty or longer than `max`
     /// bytes; the contents are then unspecified.
     #[cfg_attr(feature = "fast", inline(always))]
-    pub fn assign_id(&mut self, id: &Str<'_>, max: usize) -> bool {
+    pub(crate) fn assign_id(&mut self, id: &Str<'_>, max: usize) -> bool {
         if id.is_escaped() {
             return self.assign_escaped(id, max);
         }
@@ -89,7 +89,7 @@ impl<const N: usize> Short<N> {
     }
 
     /// Empties the string.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.len = 0;
     }
 }

@@ -86,8 +86,8 @@ const PROTOCOL_PARTS: &[(&str, &str)] = &[
 /// The files that only declare and re-export modules, and belong to no layer.
 const ROOTS: [&str; 3] = ["lib.rs", "keyspace/mod.rs", "plain/mod.rs"];
 
-/// The types, functions and constants of the keyspace that code outside its folder may name. An entry for a type
-/// covers its methods. Each entry is something that a reader of the gossip node has to step over, so avoid adding any.
+/// The types, functions and constants of the keyspace that code outside its folder may name. An entry for a type or
+/// trait covers its methods. A reader of the gossip node has to step over each entry, so avoid adding any.
 const KEYSPACE_ITEMS: &[&str] = &[
     "AllOwners",
     "BASE64_PREFIX",
@@ -767,18 +767,16 @@ impl Source {
         names.filter(|name| *name != "fn").collect()
     }
 
-    /// The methods that the whole crate can call, each with its type.
+    /// The inherent methods that the whole crate can call, each with its type.
     fn open_methods(&self) -> Vec<(&str, &str)> {
         let mut methods = Vec::new();
         let is_block = |at: &usize| self.text(*at) == "impl" && matches!(self.text(at - 1), "}" | ";" | "]");
         for start in self.outside_braces(1..self.tokens.len()).filter(is_block) {
             let open = (start..).find(|at| self.text(*at) == "{").expect("an `impl` has a body");
             let owner = self.implemented_type(start..open);
-            // The methods of a trait have no visibility of their own.
-            let is_trait = (start..open).any(|at| self.text(at) == "for");
 
             let functions = self.outside_braces(open + 1..self.closing_brace(open)).filter(|at| self.text(*at) == "fn");
-            methods.extend(functions.filter(|at| is_trait || self.is_open(*at)).map(|at| (owner, self.text(at + 1))));
+            methods.extend(functions.filter(|at| self.is_open(*at)).map(|at| (owner, self.text(at + 1))));
         }
         methods
     }

@@ -14,7 +14,7 @@ pub(super) const fn copy(cause: Cause) -> Reasons {
 impl<S: Storage> Gossip<S> {
     /// The peers known to have this node's own changes up to sequence number `seq`. `sum` is this node's short digest.
     /// O(peers).
-    pub fn holders(&mut self, sum: u64, seq: u64) -> impl Iterator<Item = NodeIndex> {
+    pub(crate) fn holders(&mut self, sum: u64, seq: u64) -> impl Iterator<Item = NodeIndex> {
         self.shared.refresh(sum);
         let shared = &self.shared;
         let has = move |peer| shared.agreement.contains(peer) || shared.peers.own_acked(peer) >= seq;
@@ -23,7 +23,7 @@ impl<S: Storage> Gossip<S> {
 
     /// Queues a message for up to `max` peers that carries what each is missing and asks for its digest. The most
     /// recently heard peers come first, so that the write does not wait for a dead peer. O(peers · max).
-    pub fn copy_to(&mut self, max: usize, rows: &Rows<S>) {
+    pub(crate) fn copy_to(&mut self, max: usize, rows: &Rows<S>) {
         let shared = &mut self.shared;
         let mut previous = None;
         for _ in 0..max {

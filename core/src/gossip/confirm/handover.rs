@@ -17,13 +17,13 @@ const HOLDER_TIMEOUT_MS: u64 = 1_000;
 impl<S: Storage> Gossip<S> {
     /// Whether this node, at some point since it started, had everything that `peer` had at that point.
     #[must_use]
-    pub fn has_caught_up(&self, peer: NodeIndex) -> bool {
+    pub(crate) fn has_caught_up(&self, peer: NodeIndex) -> bool {
         self.shared.peers.has_caught_up(peer)
     }
 
     /// The highest number of this node's own changes that any peer has acknowledged.
     #[must_use]
-    pub fn max_own_acked(&self) -> u64 {
+    pub(crate) fn max_own_acked(&self) -> u64 {
         self.shared.peers_by_rank().map(|peer| self.shared.peers.own_acked(peer)).max().unwrap_or(0)
     }
 
@@ -42,12 +42,12 @@ impl<S: Storage> Gossip<S> {
     }
 
     /// Asks every peer for its digest. Used after a restart from disk. O(peers).
-    pub fn ask_all(&mut self) {
+    pub(crate) fn ask_all(&mut self) {
         self.for_each_peer(|peers, peer| peers.enqueue(peer, Reasons::digest(Cause::Request, Want::Reply)));
     }
 
     /// Starts the handover that precedes leaving the cluster.
-    pub fn begin_hand_over(&mut self) {
+    pub(crate) fn begin_hand_over(&mut self) {
         self.shared.peers.begin_hand_over();
     }
 
@@ -60,7 +60,7 @@ impl<S: Storage> Gossip<S> {
     /// conditions; once that time has passed, one of them is enough to confirm. `sum` is this node's short digest.
     /// O(peers · rows).
     #[must_use]
-    pub fn is_handed_over(
+    pub(crate) fn is_handed_over(
         &mut self,
         (sum, now): (u64, Instant),
         since: Instant,

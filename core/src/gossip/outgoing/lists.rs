@@ -24,7 +24,7 @@ impl<S: Product> Outgoing<'_, S> {
 
     /// Lists the incarnations learned since the view that the peer is known to have. `write` returns false if an item
     /// does not fit; the next message then starts with that item.
-    pub fn incarnations(&self, mut write: impl FnMut(NodeIndex, u64) -> bool) -> Named {
+    pub(crate) fn incarnations(&self, mut write: impl FnMut(NodeIndex, u64) -> bool) -> Named {
         let to = self.plan.to;
         let shared = &self.gossip.shared;
         let is_stale = shared.peers.is_old_incarnation(to);
@@ -61,7 +61,7 @@ impl<S: Product> Outgoing<'_, S> {
     ///
     /// A brief push needs only the peer's own rows, as an acknowledgement, and the rows of its skips. The few other rows
     /// show a peer that it has missed older changes.
-    pub fn digest(&self, mut write: impl FnMut(RowId, u64) -> bool) -> Listed {
+    pub(crate) fn digest(&self, mut write: impl FnMut(RowId, u64) -> bool) -> Listed {
         let progress = self.gossip.shared.peers.digest_progress(self.plan.to);
         let is_brief = self.is_brief();
 

@@ -120,7 +120,7 @@ impl<'a> Bytes<'a> {
     /// Decodes a stored value without its TTL prefix.
     #[must_use]
     #[inline]
-    pub fn of_value(value: Value<'a>) -> Self {
+    pub(crate) fn of_value(value: Value<'a>) -> Self {
         match value {
             Value::Int(int) => Self::Integer(int),
             Value::Text(text) => text.strip_prefix(BASE64_PREFIX).map_or(Self::Text(text), Self::Base64),

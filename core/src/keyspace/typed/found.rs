@@ -282,14 +282,8 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         self.fields_in(Page::ALL).map(|field| self.text_form(field)).collect()
     }
 
-    /// The bytes of [`Found::fields`]. This is faster, because it converts no value.
-    #[must_use]
-    pub fn fields_bytes(&self) -> Vec<[Cow<'a, [u8]>; 2]> {
-        self.iter_fields().collect()
-    }
-
     #[doc(hidden)]
-    /// [`Found::fields_bytes`] in bounded memory.
+    /// The bytes of [`Found::fields`], in bounded memory. This is faster, because it converts no value.
     pub fn iter_fields(&self) -> impl Iterator<Item = [Cow<'a, [u8]>; 2]> {
         let fields = self.pages().flat_map(|page| self.fields_in(page));
         fields.map(|(name, value)| [decode_name(name), value.to_bytes()])

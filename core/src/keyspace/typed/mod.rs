@@ -48,6 +48,6 @@ pub use error::TypeError;
 pub use found::Found;
 pub(crate) use overlay::{Overlay, Pending};
 pub use sorted::Ranking;
-pub use transaction::{TRANSACTION_BYTES_MAX, Transaction};
+pub use transaction::Transaction;
 pub use view::View;
 pub(crate) use view::{Anchors, Clock};

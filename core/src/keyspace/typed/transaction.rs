@@ -55,7 +55,7 @@ use crate::replicated::raw::Raw;
 use crate::replicated::{Bound, Edit, Location, Product, Replica, WriteError};
 
 /// Size limit of the keys and values that one transaction can write.
-pub const TRANSACTION_BYTES_MAX: usize = 64 << 20;
+pub(crate) const TRANSACTION_BYTES_MAX: usize = 64 << 20;
 /// Beyond this size, each write of a transaction first checks that the transaction can still be accepted.
 const UNCHECKED_BYTES: usize = 256 << 10;
 const OUT_OF_MEMORY: WriteError = WriteError::Full(Bound::Own(&"the transaction does not fit into the free memory"));

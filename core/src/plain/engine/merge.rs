@@ -152,7 +152,7 @@ impl<S: Product> Engine<S> {
             }
         };
 
-        let deleted_from = self.replica.store.map.infer_each_deletion(&self.replica.causality, row, from, to, notify);
+        let deleted_from = self.replica.store.map.infer_deletions(&self.replica.causality, row, from, to, notify);
         if let Some(from) = deleted_from {
             self.mark_unsaved(DotRange { row, from, to, source: None }, reading.now.at);
         }

@@ -10,10 +10,9 @@ use crate::replicated::reserved::{plain, start_of};
 use crate::storage::{Storage, Texts as _};
 
 impl<S: Storage> LwwMap<S> {
-    #[doc(hidden)]
     /// The key, value and timestamp in a slot, with any TTL prefix removed from the value.
     #[must_use]
-    pub fn shown(&self, at: u32) -> Option<(Value<'_>, Value<'_>, u64)> {
+    pub(crate) fn shown(&self, at: u32) -> Option<(Value<'_>, Value<'_>, u64)> {
         let (key, value, stamp_us) = self.slot(at)?;
         if self.is_gone_in_keyspace(at) {
             return None;
@@ -76,17 +75,15 @@ impl<S: Storage> LwwMap<S> {
         self.has_value(at) && !self.is_gone_in_keyspace(at)
     }
 
-    #[doc(hidden)]
     /// The number of slots, including free slots.
     #[must_use]
-    pub fn slots(&self) -> u32 {
+    pub(crate) fn slots(&self) -> u32 {
         self.slots.len() as u32
     }
 
-    #[doc(hidden)]
     /// The row and timestamp of the entry in a slot.
     #[must_use]
-    pub fn written(&self, at: u32) -> Option<(RowId, u64)> {
+    pub(crate) fn written(&self, at: u32) -> Option<(RowId, u64)> {
         if_in_keyspace!(at, self.record(at).map(|record| (record.dot.row, record.stamp_us)));
         self.slots.get(at as usize).map(|slot| (slot.row(), slot.stamp_us))
     }

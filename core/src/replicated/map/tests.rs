@@ -1,4 +1,5 @@
 use super::*;
+use crate::plain::map::Purge;
 use crate::replicated::Replica;
 use crate::storage::{Heap, Small, Tiny};
 use core::fmt::Write as _;
@@ -45,9 +46,9 @@ fn run<S: crate::replicated::Product>(limits: &Limits, steps: &[(u8, u32)]) -> R
                 let before = replica.sum();
                 let up_to = number % (era + 1);
                 let mut freed = 0;
-                replica.store.map.forget(up_to, |_, _| {
+                replica.store.map.purge_up_to(up_to, |_, _, _| {
                     freed += 1;
-                    true
+                    Purge::Now
                 });
 
                 let known = model.len();
@@ -94,7 +95,7 @@ fn purging_tombstones_frees_slots_indefinitely() {
         if let Some(old) = number.checked_sub(100) {
             replica.delete(Value::Text(&key(old))).unwrap();
             replica.store.map.begin_era(number);
-            replica.store.map.forget(old, |_, _| true);
+            replica.store.map.purge_up_to(old, |_, _, _| Purge::Now);
         }
     }
     assert_eq!((replica.store.map.len(), replica.store.map.tombstones()), (100, 99));

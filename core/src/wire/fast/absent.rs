@@ -56,61 +56,61 @@ impl Kept<'_> {
 
 /// An uninhabited block, so every line is written piece by piece.
 #[derive(Debug)]
-pub struct Block<'b>(Infallible, PhantomData<&'b ()>);
+pub(crate) struct Block<'b>(Infallible, PhantomData<&'b ()>);
 
 impl<'b> Block<'b> {
     /// Always `None`.
-    pub const fn within(_free: &'b mut [u8]) -> Option<Self> {
+    pub(crate) const fn within(_free: &'b mut [u8]) -> Option<Self> {
         None
     }
 
     /// Never called.
     #[must_use]
-    pub const fn finish(self) -> Option<usize> {
+    pub(crate) const fn finish(self) -> Option<usize> {
         match self.0 {}
     }
 
     /// Never called.
-    pub const fn literal<const N: usize>(&mut self, _text: &[u8; N]) {
+    pub(crate) const fn literal<const N: usize>(&mut self, _text: &[u8; N]) {
         match self.0 {}
     }
 
     /// Never called.
-    pub const fn short<const N: usize>(&mut self, _text: &Short<N>) {
+    pub(crate) const fn short<const N: usize>(&mut self, _text: &Short<N>) {
         match self.0 {}
     }
 
     /// Never called.
-    pub const fn unsigned(&mut self, _int: u64) {
+    pub(crate) const fn unsigned(&mut self, _int: u64) {
         match self.0 {}
     }
 
     /// Never called.
-    pub const fn serial(&mut self, _serial: &Serial) {
+    pub(crate) const fn serial(&mut self, _serial: &Serial) {
         match self.0 {}
     }
 }
 
 /// A monotonic message counter.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Serial {
+pub(crate) struct Serial {
     number: u64,
 }
 
 impl Serial {
     /// The current value.
     #[must_use]
-    pub const fn number(&self) -> u64 {
+    pub(crate) const fn number(&self) -> u64 {
         self.number
     }
 
     /// Increments the counter, wrapping to 0.
-    pub const fn advance(&mut self) {
+    pub(crate) const fn advance(&mut self) {
         self.number = self.number.wrapping_add(1);
     }
 
     /// Writes the number.
-    pub fn write<W: Sink>(&self, out: &mut Out<'_, W>) {
+    pub(crate) fn write<W: Sink>(&self, out: &mut Out<'_, W>) {
         out.unsigned(self.number);
     }
 }

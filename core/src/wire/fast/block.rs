@@ -14,7 +14,7 @@ const BLOCK: usize = 1_024;
 const MOVE: usize = 32;
 
 /// Writes a line into a block. Only the length that [`Block::finish`] returns is valid.
-pub struct Block<'b> {
+pub(crate) struct Block<'b> {
     block: &'b mut [u8; BLOCK],
     len: usize,
     full: bool,
@@ -25,26 +25,26 @@ opaque_debug!(impl[] Block<'_>, "Block");
 impl<'b> Block<'b> {
     /// Places a block at the start of `free`. Returns `None` if `free` is too small.
     #[inline]
-    pub fn within(free: &'b mut [u8]) -> Option<Self> {
+    pub(crate) fn within(free: &'b mut [u8]) -> Option<Self> {
         Some(Self { block: free.first_chunk_mut()?, len: 0, full: false })
     }
 
     /// The length of the line in bytes, or `None` if a piece did not fit.
     #[must_use]
     #[inline]
-    pub fn finish(self) -> Option<usize> {
+    pub(crate) fn finish(self) -> Option<usize> {
         (!self.full).then_some(self.len)
     }
 
     /// Writes a literal that is already JSON-encoded.
     #[inline(always)]
-    pub fn literal<const N: usize>(&mut self, text: &[u8; N]) {
+    pub(crate) fn literal<const N: usize>(&mut self, text: &[u8; N]) {
         self.piece(text, N);
     }
 
     /// Writes a short string that is already JSON-encoded.
     #[inline(always)]
-    pub fn short<const N: usize>(&mut self, text: &Short<N>) {
+    pub(crate) fn short<const N: usize>(&mut self, text: &Short<N>) {
         match text.block.first_chunk::<MOVE>() {
             Some(start) if text.len() <= MOVE => self.piece(start, text.len()),
             _ => self.piece(&text.block, text.len()),
@@ -53,7 +53,7 @@ impl<'b> Block<'b> {
 
     /// Writes an integer of up to eight digits. A longer integer makes [`Block::finish`] return `None`.
     #[inline(always)]
-    pub fn unsigned(&mut self, int: u64) {
+    pub(crate) fn unsigned(&mut self, int: u64) {
         match digits(int) {
             Some((digits, count)) => self.piece(&digits, count),
             None => self.full = true,
@@ -62,7 +62,7 @@ impl<'b> Block<'b> {
 
     /// Writes a message id.
     #[inline(always)]
-    pub fn serial(&mut self, serial: &Serial) {
+    pub(crate) fn serial(&mut self, serial: &Serial) {
         self.short(serial.text());
     }
 

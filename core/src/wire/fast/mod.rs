@@ -34,16 +34,14 @@ mod shape;
 mod tape;
 
 #[cfg(not(feature = "fast"))]
-pub use absent::{Block, Serial};
-#[cfg(not(feature = "fast"))]
-pub(crate) use absent::{Kept, Layouts, Tape, copy, digits, same, short_integer};
+pub(crate) use absent::{Block, Kept, Layouts, Serial, Tape, copy, digits, same, short_integer};
 
 #[cfg(feature = "fast")]
-pub use {block::Block, serial::Serial};
-#[cfg(feature = "fast")]
 pub(crate) use {
+    block::Block,
     bytes::{copy, same},
     integer::{digits, short_integer},
     predict::Layouts,
+    serial::Serial,
     tape::{Kept, Tape},
 };

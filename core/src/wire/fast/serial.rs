@@ -6,7 +6,7 @@ use crate::output::Sink;
 
 /// A monotonic counter that also stores its decimal text, because an increment usually changes only one digit.
 #[derive(Clone, Copy, Debug)]
-pub struct Serial {
+pub(crate) struct Serial {
     number: u64,
     text: Short<{ Serial::DIGITS }>,
 }
@@ -25,7 +25,7 @@ impl Serial {
 
     /// The current value.
     #[must_use]
-    pub const fn number(&self) -> u64 {
+    pub(crate) const fn number(&self) -> u64 {
         self.number
     }
 
@@ -37,13 +37,13 @@ impl Serial {
 
     /// Writes the number.
     #[inline]
-    pub fn write<W: Sink>(&self, out: &mut Out<'_, W>) {
+    pub(crate) fn write<W: Sink>(&self, out: &mut Out<'_, W>) {
         out.short(self.text.bytes());
     }
 
     /// Increments the counter, wrapping to 0. O(digits) at worst, amortized O(1).
     #[inline]
-    pub fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.number = self.number.wrapping_add(1);
         if self.number > 0 {
             let len = self.text.len();

@@ -15,8 +15,6 @@ use crate::output::Sink;
 use crate::storage::Limits;
 use crate::wire::encode::{Count, Out, length};
 
-pub use read::Packed;
-
 /// The first byte of a message, which encodes the format version and message type. No JSON line starts with these
 /// bytes.
 const GOSSIP: u8 = 0x10;
@@ -104,7 +102,7 @@ impl Compact {
     /// The smallest message size that fits the header, one digest row and any single entry.
     #[must_use]
     #[inline(always)]
-    pub const fn min_bytes(limits: &Limits, relay: bool) -> usize {
+    pub(crate) const fn min_bytes(limits: &Limits, relay: bool) -> usize {
         // The message type, the flags, the sender's incarnation and the two hashes.
         let header = CODE + SHORT + LONG + SUM + VIEW;
         let no_incarnations = CODE;

@@ -93,7 +93,7 @@ pub struct Search<R> {
 impl<'a, R: Iterator<Item = (RowName<'a>, u64)> + Clone> Search<R> {
     /// Returns the digest's frontier for the row with exactly this name, or 0 if there is none. `may_begin_again`
     /// decides whether the lookup may restart from the beginning, which costs O(length of the digest).
-    pub fn find(&mut self, row: RowName<'_>, may_begin_again: impl FnOnce() -> bool) -> u64 {
+    pub(crate) fn find(&mut self, row: RowName<'_>, may_begin_again: impl FnOnce() -> bool) -> u64 {
         let mut found = self.rest.find(|(name, _)| name.is(row));
         if found.is_none() && may_begin_again() {
             self.rest = self.digest.clone();
@@ -248,7 +248,7 @@ impl<'a> Foreign<'a> {
     }
 
     /// The numbers of a vector.
-    pub fn numbers(vector: Pairs<'a>) -> impl Iterator<Item = (Str<'a>, u64)> {
+    pub(crate) fn numbers(vector: Pairs<'a>) -> impl Iterator<Item = (Str<'a>, u64)> {
         vector.map(|(name, number)| (name, as_u64(number).unwrap_or(0)))
     }
 }

@@ -58,34 +58,34 @@ const fn vector(key: Key) -> usize {
 #[derive(Clone, Copy, Debug)]
 pub struct Framing {
     /// The separators around an incarnation.
-    pub incarnation: usize,
+    pub(crate) incarnation: usize,
     /// The opening of the incarnation list.
-    pub incarnations: usize,
+    pub(crate) incarnations: usize,
     /// The framing of the digest and the first entry.
-    pub late: usize,
+    pub(crate) late: usize,
     /// The marker for a digest that is sent to a random peer.
-    pub random: usize,
+    pub(crate) random: usize,
     /// The framing of a chunk, excluding its row name and starting dot.
-    pub chunk: usize,
+    pub(crate) chunk: usize,
     /// The separators around an entry.
-    pub entry: usize,
+    pub(crate) entry: usize,
     /// A count of superseded dots.
-    pub skip: usize,
+    pub(crate) skip: usize,
 }
 
 /// The maximum number of bytes that the keyspace adds to a message.
 #[derive(Clone, Copy, Debug)]
 pub struct LevelBytes {
     /// The additional header bytes, including the GC watermark, which the keyspace always sends.
-    pub header: usize,
+    pub(crate) header: usize,
     /// The notes before one entry.
-    pub notes: usize,
+    pub(crate) notes: usize,
 }
 
 impl LevelBytes {
     /// Header and notes together.
     #[must_use]
-    pub const fn total(self) -> usize {
+    pub(crate) const fn total(self) -> usize {
         self.header + self.notes
     }
 }
@@ -101,19 +101,19 @@ pub(super) const LEVEL_JSON: LevelBytes = LevelBytes {
 pub struct Sizes {
     /// The mandatory parts that follow the optional ones: the vectors in a JSON line, or the optional header fields
     /// otherwise.
-    pub must: usize,
+    pub(crate) must: usize,
     /// The parts after the entries.
-    pub tail: usize,
+    pub(crate) tail: usize,
     /// A row of the digest.
-    pub digest_row: usize,
+    pub(crate) digest_row: usize,
     /// A chunk with the largest entry.
-    pub entry: usize,
+    pub(crate) entry: usize,
 }
 
 impl Sizes {
     /// The sizes for a JSON line, with or without the fields of strategy `relay`.
     #[must_use]
-    pub const fn json(limits: &Limits, relay: bool) -> Self {
+    pub(crate) const fn json(limits: &Limits, relay: bool) -> Self {
         let digest_row = digest_row(limits);
         let entry = largest_entry(limits);
         let control = if relay { control(limits) } else { 0 };
@@ -162,13 +162,13 @@ const fn row_name(limits: &Limits) -> usize {
 
 /// The longest row of a digest.
 #[must_use]
-pub const fn digest_row(limits: &Limits) -> usize {
+pub(crate) const fn digest_row(limits: &Limits) -> usize {
     row_name(limits) + LONG + FRAMING_ROW
 }
 
 /// A chunk that contains only the largest entry.
 #[must_use]
-pub const fn largest_entry(limits: &Limits) -> usize {
+pub(crate) const fn largest_entry(limits: &Limits) -> usize {
     row_name(limits) + LONG + CHUNK + entry(limits)
 }
 
@@ -184,7 +184,7 @@ const fn entry(limits: &Limits) -> usize {
 /// Whether an entry of a custom data type can be sent. Its tag must need no JSON escape, each string must be within the
 /// string limit, and the entry must be no longer than the largest built-in entry.
 #[must_use]
-pub fn fits_in_message(of_user: &Entry<'_>, limits: &Limits) -> bool {
+pub(crate) fn fits_in_message(of_user: &Entry<'_>, limits: &Limits) -> bool {
     let tag = of_user.tag.0;
     let fits = |arg: &Arg<'_>| match *arg {
         Arg::Int(_) | Arg::Big(_) => true,
@@ -199,13 +199,13 @@ pub fn fits_in_message(of_user: &Entry<'_>, limits: &Limits) -> bool {
 
 /// The smallest message size that fits the header, one digest row and any single entry.
 #[must_use]
-pub const fn min_bytes(limits: &Limits) -> usize {
+pub(crate) const fn min_bytes(limits: &Limits) -> usize {
     ENVELOPE + 2 * limits.id_bytes + EMPTY_VECTORS + REST + digest_row(limits) + largest_entry(limits) + 9
 }
 
 /// The bytes that strategy `relay` adds: `ord`, `echoed`, `relay`, `turn`, `flush`, `stable` and `full`.
 #[must_use]
-pub const fn control(limits: &Limits) -> usize {
+pub(crate) const fn control(limits: &Limits) -> usize {
     let echoed = ECHOED.len() + SHORT + AND.len() + INCARNATION + AND.len() + SHORT + DELIMITER;
     let relay = RELAY.len() + limits.id_bytes + DELIMITER;
     let numbers = ORD.len() + TURN.len() + FLUSH.len() + 3 * SHORT;

@@ -7,6 +7,7 @@ use std::vec::Vec;
 use super::super::chunks::{Item, Scratch};
 use super::super::encode::length;
 use super::super::message::Message;
+use super::read::Line;
 use super::*;
 use crate::causality::{Arg, Entry, Sum, Tag};
 use crate::header::{Probe, ProbeKind};

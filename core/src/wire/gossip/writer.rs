@@ -37,7 +37,7 @@ impl<F: Form> SizeLimit<F> {
 
     /// Also reserves space for the header fields and the notes of the keyspace.
     #[must_use]
-    pub fn with_level(mut self) -> Self {
+    pub(crate) fn with_level(mut self) -> Self {
         self.sizes.must += F::LEVEL.total();
         self.sizes.entry += F::LEVEL.notes;
         self
@@ -46,7 +46,7 @@ impl<F: Form> SizeLimit<F> {
     /// Adds space for one large entry, which the header and the lists cannot use. The space is in addition to that for
     /// two ordinary strings, so it also covers the longer length prefixes. See `Data::reserve_huge_entry`.
     #[must_use]
-    pub fn with_large_entry(self) -> Self {
+    pub(crate) fn with_large_entry(self) -> Self {
         self.with_entry_bytes(LARGE_ENTRY_BYTES)
     }
 
@@ -78,7 +78,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
     }
 
     /// Writes the `value` field that other implementations read, if it fits. JSON lines only.
-    pub fn value(&mut self, value: Value<'_>) {
+    pub(crate) fn value(&mut self, value: Value<'_>) {
         if length(|out: &mut Out<'_, Count>| out.value(value)) + VALUE.len() <= self.spare() {
             self.out.str(VALUE);
             self.out.value(value);
@@ -87,12 +87,12 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
 
     /// The offset before which all counter vectors must end. They get half of the free space.
     #[must_use]
-    pub fn end_of_vectors(&self) -> usize {
+    pub(crate) fn end_of_vectors(&self) -> usize {
         self.out.written() + self.spare() / 2
     }
 
     /// Starts a counter vector in a JSON line. The vector is truncated before offset `end`.
-    pub fn vector(&mut self, name: &str, end: usize) -> List<'_, 'w, W, F> {
+    pub(crate) fn vector(&mut self, name: &str, end: usize) -> List<'_, 'w, W, F> {
         self.out.str(", \"");
         self.out.str(name);
         self.out.str("\": {");
@@ -237,7 +237,7 @@ opaque_debug!(impl[W: Sink, F: Form] Data<'_, '_, '_, W, F>, "Data");
 
 impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     /// Limits the remaining entries to `bytes` bytes. The message's first entry may exceed this limit.
-    pub fn bound(&mut self, bytes: usize) {
+    pub(crate) fn bound(&mut self, bytes: usize) {
         self.end = self.end.min(self.out.written().saturating_add(bytes));
     }
 
@@ -293,7 +293,7 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     }
 
     /// Writes notes, then a skip, then an entry if there is one. Returns false and writes nothing unless all fit.
-    pub fn annotated(&mut self, notes: [Option<Note>; 2], superseded: u64, entry: Option<&Entry<'_>>) -> bool {
+    pub(crate) fn annotated(&mut self, notes: [Option<Note>; 2], superseded: u64, entry: Option<&Entry<'_>>) -> bool {
         let notes = notes.map(|note| note.map(Note::entry));
         let bytes = || {
             let entries = notes.iter().flatten().chain(entry).map(|entry| F::entry_len(entry) + F::FRAMING.entry);
