@@ -127,4 +127,5 @@ pub use crate::id::mix2;
 pub use crate::replicated::{
     Applied, At, Bound, Ends, Lane, Link, Linked, Merged, Product, Refused, Replicated, Waiting,
 };
+#[doc(inline)]
 pub use crate::storage::With;

@@ -130,13 +130,13 @@
 //! |---|---|---|
 //! | `fast` | yes | faster parsing and encoding, at a cost of 784 bytes per node and 3.6 KB of code |
 //! | `serde` | yes | `Serialize` for [`Config`], [`Limits`](storage::Limits) and [`Stats`], and the request `stats` |
-//! | `alloc` | no | `storage::Heap`: storage whose capacities are chosen at start, and `typed` keys |
+//! | `alloc` | no | `storage::Heap`: storage whose capacities are chosen at start |
 //! | `defmt` | no | `defmt::Format` for errors, events, statistics and all that the event loop returns |
 //! | `ablation` | no | switches that disable individual gossip rules, for simulations |
 //! | `rare` | no | coverage counters for rarely executed code paths, for simulations |
 //!
-//! Except for [`storage`], `typed` and [`data_type`], the modules are hidden. They are public only for this project's
-//! tests and tools, and may change in any version.
+//! Except for [`storage`] and [`data_type`], the modules are hidden. What is hidden is public only for this project's
+//! other crates, tests and tools, and may change in any version.
 
 #![no_std]
 
@@ -211,7 +211,7 @@ pub use keyspace::engine::Unconfirmed;
 #[doc(inline)]
 pub use keyspace::engine::{DeletionStats, FEATURE_LEVEL_MAX};
 #[cfg(feature = "alloc")]
-#[doc(inline)]
+#[doc(hidden)]
 pub use keyspace::typed;
 #[doc(inline)]
 pub use node::{

@@ -27,7 +27,7 @@ pub enum WriteError {
     /// Typed keys need the keyspace.
     #[cfg(feature = "alloc")]
     NeedsKeyspace,
-    /// A transaction exceeds [`TRANSACTION_BYTES_MAX`](crate::typed::TRANSACTION_BYTES_MAX).
+    /// A transaction exceeds `TRANSACTION_BYTES_MAX` of the keyspace.
     #[cfg(feature = "alloc")]
     TransactionTooLarge,
     /// A transaction does not fit into one batch of the log.

@@ -30,7 +30,6 @@ impl Charge {
 }
 
 impl<S: Storage> View<'_, S> {
-    #[doc(hidden)]
     /// What new fields of `key` add to its [charges](super::Found::charges). A member of a set has an empty value.
     /// Returns `None` if one is too long for the store.
     pub fn charges_of_fields<'f>(
@@ -55,7 +54,6 @@ impl<S: Storage> View<'_, S> {
         Some([entries, bytes, self.map.budget().map_or(bytes, |(budget, _)| budget.cost(entries, key_bytes, bytes))])
     }
 
-    #[doc(hidden)]
     /// [`View::charges_of_fields`] for a sorted set.
     pub fn charges_of_scores<'f>(
         &self,

@@ -13,7 +13,6 @@ use crate::keyspace::typed_entry::{Class, GenerationId, Kind};
 use crate::replicated::Product;
 use crate::replicated::raw::Raw;
 
-#[doc(hidden)]
 impl<S: Product> Transaction<'_, S> {
     /// Adds fields to a draft, or to a new one, and renews it. A score is the bytes of a little-endian `f64`.
     /// Returns the draft's id, or `None` if it has expired or was replaced.

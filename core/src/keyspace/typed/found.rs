@@ -86,14 +86,12 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         self.resolved.newest.id.stamp_us
     }
 
-    #[doc(hidden)]
     /// Like [`Found::stamp_us`], but the earliest timestamp if the value unites several that were created concurrently.
     #[must_use]
     pub fn earliest_stamp_us(&self) -> u64 {
         self.resolved.merged().last().unwrap_or(&self.resolved.newest).id.stamp_us
     }
 
-    #[doc(hidden)]
     /// The timestamp and the writer of each generation that is part of the value. While they stay the same, a field or
     /// member changes only with an event of its own.
     pub fn generations(&self) -> impl Iterator<Item = (u64, u64)> {
@@ -161,7 +159,6 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         view.live(key, ROOT).map(|root| root.value)
     }
 
-    #[doc(hidden)]
     /// Whether [`Found::string`] would return base64. Does not read a long value.
     #[must_use]
     pub fn is_binary(&self) -> bool {
@@ -174,7 +171,6 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         self.string_bytes().map_or(0, |bytes| bytes.len())
     }
 
-    #[doc(hidden)]
     /// What the key's committed entries count in each field of [`LwwMap::live_fill`](crate::LwwMap::live_fill). O(1).
     #[must_use]
     pub fn charges(&self) -> [usize; 3] {
@@ -244,7 +240,6 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         self.iter_scores().collect()
     }
 
-    #[doc(hidden)]
     /// [`Found::scores`] in bounded memory.
     pub fn iter_scores(&self) -> impl Iterator<Item = (Bytes<'a>, f64)> {
         self.pages().flat_map(|page| self.scores_in(page))
@@ -282,7 +277,6 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         self.fields_in(Page::ALL).map(|field| self.text_form(field)).collect()
     }
 
-    #[doc(hidden)]
     /// The bytes of [`Found::fields`], in bounded memory. This is faster, because it converts no value.
     pub fn iter_fields(&self) -> impl Iterator<Item = [Cow<'a, [u8]>; 2]> {
         let fields = self.pages().flat_map(|page| self.fields_in(page));
@@ -322,7 +316,6 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         (fields.collect(), page.next_cursor())
     }
 
-    #[doc(hidden)]
     /// Like [`Found::scan`], with the [scores](Found::score) in place of the values.
     #[must_use]
     pub fn scan_scores(&self, cursor: u64, count: usize) -> (Vec<(Bytes<'a>, f64)>, u64) {

@@ -38,7 +38,6 @@ mod transaction;
 mod view;
 
 pub use crate::keyspace::map::PREFETCH_KEYS_MAX;
-#[doc(hidden)]
 pub use crate::keyspace::name_set::NameSet;
 pub use crate::keyspace::typed_entry::Kind;
 pub use decimal::Decimal;

@@ -171,7 +171,6 @@ impl<S: Product> Transaction<'_, S> {
         }))
     }
 
-    #[doc(hidden)]
     /// Whether a key has a complete index, so that [`Transaction::ranking`] need not build one.
     #[must_use]
     pub fn has_ranking(&self, key: &Key<'_>) -> bool {

@@ -153,7 +153,6 @@ impl<'a, S: Product> Transaction<'a, S> {
         self.overlay.pending_len() > 0
     }
 
-    #[doc(hidden)]
     /// Makes the transaction fail if all copies of its writes need more than `bytes` bytes. If the caller
     /// `is_evicting`, a full store fails it only at the end, so that [`Transaction::needed_space`] is complete.
     pub fn limit_memory(&mut self, bytes: usize, is_evicting: bool) {
@@ -161,7 +160,6 @@ impl<'a, S: Product> Transaction<'a, S> {
         self.is_evicting = is_evicting;
     }
 
-    #[doc(hidden)]
     /// Whether the transaction has exceeded [`Transaction::limit_memory`].
     #[must_use]
     #[inline]
@@ -169,7 +167,6 @@ impl<'a, S: Product> Transaction<'a, S> {
         self.failure == Some(OUT_OF_MEMORY)
     }
 
-    #[doc(hidden)]
     /// The free bytes of the store's budget with which the writes are admitted. O(writes) for a large transaction, and
     /// an estimate in O(1) for others.
     #[must_use]

@@ -228,7 +228,6 @@ impl<'a, S: Storage> View<'a, S> {
         self.map.prefetch(&hashes.collect::<heapless::Vec<_, PREFETCH_KEYS_MAX>>(), writes);
     }
 
-    #[doc(hidden)]
     /// [`View::prefetch`] for names in one database. ASCII names in database 0 need no conversion.
     pub fn prefetch_names<'k>(&self, database: u8, names: impl Iterator<Item = &'k [u8]>, writes: bool) {
         let hash = |name: &[u8]| {
