@@ -210,6 +210,8 @@ pub use journal::Batch;
 pub use keyspace::engine::Unconfirmed;
 #[doc(inline)]
 pub use keyspace::engine::{DeletionStats, FEATURE_LEVEL_MAX};
+#[doc(hidden)]
+pub use keyspace::node::ServiceApi;
 #[cfg(feature = "alloc")]
 #[doc(hidden)]
 pub use keyspace::typed;

@@ -60,7 +60,7 @@ impl HybridClock {
         self.last_us = self.last_us.max(last_us.min(Self::STAMP_MAX_US - 1));
     }
 
-    /// See [`Member::raise_clock`](crate::Member::raise_clock). `max_ahead_us` is the configured limit.
+    /// See [`ServiceApi::raise_clock`](crate::ServiceApi::raise_clock). `max_ahead_us` is the configured limit.
     pub(crate) fn raise(&mut self, floor_us: Option<u64>, max_ahead_us: u64) -> u64 {
         self.max_ahead_us = max_ahead_us;
         if let Some(floor_us) = floor_us.filter(|floor_us| self.wall_us < Some(*floor_us)) {

@@ -5,7 +5,7 @@ use crate::engine::MemberChange;
 use crate::id::Value;
 use crate::wire::{BadField, Token, Why};
 
-/// A request for [`Member::call`](crate::Member::call).
+/// A request for [`ServiceApi::call`](crate::ServiceApi::call).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Call<'a> {

@@ -251,7 +251,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// See [`Member::skip_data_events`](crate::Member::skip_data_events).
+    /// See [`ServiceApi::skip_data_events`](crate::ServiceApi::skip_data_events).
     pub(crate) fn skip_data_events(&mut self) {
         let members = &self.replica.store.members;
         let is_data = |event: &Queued| match *event {

@@ -16,7 +16,7 @@ pub(super) struct Demand<S: Storage> {
 }
 
 impl<S: Storage> Journal<S> {
-    /// See [`Member::save_now`](crate::Member::save_now). A ticket is the first batch that can satisfy it.
+    /// See [`ServiceApi::save_now`](crate::ServiceApi::save_now). A ticket is the first batch that can satisfy it.
     pub(crate) fn save_now(&mut self, now: Instant) -> u64 {
         if self.demand.is_none() {
             self.demand = S::Chosen::new(Demand { written: 0, durable: 0, logged: None });

@@ -75,33 +75,4 @@ impl<S: Application> Member<S> {
     pub fn copy_now(&mut self, members: usize) {
         self.engine.gossip.copy_to(members, &self.engine.replica.causality.rows);
     }
-
-    /// Like [`Member::copy_now`] for a single member, even one that has long been unresponsive. Call it when a
-    /// connection to the member is restored. Does nothing for this node itself or for an unknown index.
-    pub fn copy_now_to(&mut self, member: NodeIndex) {
-        self.engine.gossip.copy_to_one(member);
-    }
-
-    #[doc(hidden)]
-    /// The sequence number up to which another member is known to store this node's changes. O(1).
-    #[must_use]
-    pub fn acknowledged_by(&self, member: NodeIndex) -> u64 {
-        let Engine { replica, gossip, .. } = &self.engine;
-        gossip.acknowledged_by(member, replica.sum().short(), replica.own_seq())
-    }
-
-    #[doc(hidden)]
-    /// Asks a member for its digest, which updates [`Member::acknowledged_by`]. With the `relay` strategy, most members
-    /// otherwise talk only to their relay.
-    pub fn request_digest(&mut self, member: NodeIndex) {
-        self.engine.gossip.request_digest(member);
-    }
-
-    #[doc(hidden)]
-    /// Reports that a reliable transport is still transmitting a message to a member, so that its entries are not sent
-    /// again. Call it after each message to the member, and then twice per second. Needs
-    /// [`Options::fast_transfers`](crate::Options::fast_transfers).
-    pub fn note_transmitting(&mut self, now: Now, member: NodeIndex) {
-        self.engine.gossip.note_transmitting(member, now.at);
-    }
 }

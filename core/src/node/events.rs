@@ -33,12 +33,6 @@ impl<S: Application> Member<S> {
         self.engine.release_deleted_keys();
     }
 
-    /// Discards the queued changes of data up to the next event of another kind, such as a change of the membership.
-    /// O(1) per event, whereas [`Member::poll_event`] has to look up each change.
-    pub fn skip_data_events(&mut self) {
-        self.engine.skip_data_events();
-    }
-
     /// Returns the next table that has rejected data from a client or peer because it was full. Each table is reported
     /// once. O(1).
     pub fn poll_refusal(&mut self) -> Option<Bound> {

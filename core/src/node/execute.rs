@@ -5,14 +5,10 @@
 use super::disk::OLDER_DATA;
 use super::{Member, Ticket, Undone};
 use crate::client::operation::{self, Executed};
-use crate::client::{
-    Answer, Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem, UNKNOWN_INCARNATION,
-};
-use crate::engine::MemberChange;
+use crate::client::{Application, Operation, OperationError, OperationErrorKind};
 use crate::id::{Value, is_valid_id};
 #[cfg(feature = "alloc")]
 use crate::keyspace::engine::Untyped;
-use crate::replicated::Bound;
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::Key;
@@ -50,42 +46,8 @@ impl<S: Application> Member<S> {
         })
     }
 
-    /// Like [`Member::expel`], with the receipt and errors of [`Member::execute`]. Does nothing if `id` cannot be the
-    /// id of another member.
-    ///
-    /// # Errors
-    /// A table is full, or this node itself is no longer a member.
-    pub fn execute_removal(&mut self, now: Now, id: &str) -> Result<Receipt, OperationError> {
-        self.run_client_write(now, |member| {
-            if S::MEMBERS_CHANGE && member.is_valid_peer_id(id) {
-                let removed = member.engine.change_member(id, MemberChange::Remove, UNKNOWN_INCARNATION, now.at);
-                removed.map_err(|refused| OperationError::refused(refused, "node_id", &member.engine))?;
-            }
-            Ok(Executed::default())
-        })
-    }
-
-    fn is_valid_peer_id(&self, id: &str) -> bool {
+    pub(crate) fn is_valid_peer_id(&self, id: &str) -> bool {
         is_valid_id(id, self.engine.limits.id_bytes) && id != self.id(self.me())
-    }
-
-    /// Executes a request that is not an [`Operation`], with the receipt and errors of [`Member::execute`].
-    ///
-    /// # Errors
-    /// The request was rejected, and nothing changed.
-    #[doc(hidden)]
-    pub fn call(&mut self, now: Now, call: Call<'_>) -> Result<Receipt, OperationError> {
-        self.run_client_write(now, |member| {
-            let no_clients = OperationError { kind: OperationErrorKind::Invalid, problem: Problem::UnknownType };
-            let protocol = member.protocol.as_deref_mut().ok_or(no_clients)?;
-            protocol.call(call, &mut Context { engine: &mut member.engine, now })?;
-
-            // Without peers, all members have the change already.
-            if !member.engine.gossip.has_peers() {
-                member.measure_convergence(now.at);
-            }
-            Ok(Executed::default())
-        })
     }
 
     /// Reads a key for a client. Unlike a read through [`Member::store`], it takes part in stale-read tracking.
@@ -93,15 +55,11 @@ impl<S: Application> Member<S> {
     /// # Errors
     /// The key does not exist, is too long, or is reserved, or it is a hash, a set or binary.
     pub fn read_key(&mut self, now: Now, key: Value<'_>) -> Result<Value<'_>, OperationError> {
-        self.read_key_with_stamp(now, key).map(|(value, _)| value)
+        self.read_stamped(now, key).map(|(value, _)| value)
     }
 
-    /// Like [`Member::read_key`], and also returns the value's timestamp in microseconds.
-    ///
-    /// # Errors
-    /// As [`Member::read_key`].
-    #[doc(hidden)]
-    pub fn read_key_with_stamp(&mut self, now: Now, key: Value<'_>) -> Result<(Value<'_>, u64), OperationError> {
+    /// [`Member::read_key`], with the value's timestamp in microseconds.
+    pub(crate) fn read_stamped(&mut self, now: Now, key: Value<'_>) -> Result<(Value<'_>, u64), OperationError> {
         self.begin_request(now);
         if let Err(error) = operation::check_plain(key, Key::Key, &self.engine.limits) {
             return Err(self.count_error(error));
@@ -122,13 +80,6 @@ impl<S: Application> Member<S> {
             return Err(OperationError::NOT_FOUND);
         };
         Ok((value, stamp_us))
-    }
-
-    /// The full table that the reply last returned by [`Member::poll_transmit`] reports, if it is such an error.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn full_table_of_reply(&self) -> Option<Bound> {
-        if let Answer::Error(Problem::Full(bound)) = self.reply.answer { Some(bound) } else { None }
     }
 
     /// Whether a write is durable and visible. Ask after every input, as for [`Member::is_durable`].
@@ -168,7 +119,7 @@ impl<S: Application> Member<S> {
     }
 
     /// Runs `write` as one client request.
-    fn run_client_write(
+    pub(crate) fn run_client_write(
         &mut self,
         now: Now,
         write: impl FnOnce(&mut Self) -> Result<Executed, OperationError>,

@@ -58,7 +58,7 @@ impl<S: Storage> Sites<S> {
 }
 
 impl<S: Storage> Gossip<S> {
-    /// See [`Member::set_round_trips`](crate::Member::set_round_trips).
+    /// See [`ServiceApi::set_round_trips`](crate::ServiceApi::set_round_trips).
     pub(crate) fn set_round_trips(&mut self, rtt_us: impl Fn(NodeIndex) -> Option<u64>, now: Instant) {
         if let Active::Relay(relay) = &mut self.policy
             && self.started

@@ -400,7 +400,7 @@ impl<S: Product> Context<'_, S> {
 }
 
 impl<S: Product> Engine<S> {
-    /// See [`Member::compact_slots`](crate::Member::compact_slots).
+    /// See [`ServiceApi::compact_slots`](crate::ServiceApi::compact_slots).
     #[cfg(feature = "alloc")]
     pub(in crate::keyspace) fn compact_slots(&mut self, count: usize) -> bool {
         let map = &mut self.replica.store.map;
@@ -415,8 +415,8 @@ impl<S: Product> Engine<S> {
         })
     }
 
-    /// See [`Member::purge_backlog`](crate::Member::purge_backlog). The record of a small member repeats its key, and
-    /// so has about twice its size.
+    /// See [`ServiceApi::purge_backlog`](crate::ServiceApi::purge_backlog). The record of a small member repeats its
+    /// key, and so has about twice its size.
     #[cfg(feature = "alloc")]
     pub(in crate::keyspace) fn purge_backlog(&self) -> usize {
         self.journal.as_deref().map_or(0, |journal| journal.purge_backlog(2 * missing_reserve(&self.replica.store.map)))

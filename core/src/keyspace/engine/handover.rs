@@ -112,7 +112,7 @@ impl<S: Product> Engine<S> {
         self.uses_keyspace() && (self.journal.is_none() || self.is_leaving())
     }
 
-    /// See [`Member::has_handed_deletions_to`](crate::Member::has_handed_deletions_to).
+    /// See [`ServiceApi::has_handed_deletions_to`](crate::ServiceApi::has_handed_deletions_to).
     pub(in crate::keyspace) fn has_handed_deletions_to(&self, peer: NodeIndex) -> bool {
         let request = self.keyspace.as_deref().and_then(|state| state.peers.get(peer)?.sent_handover);
         !self.must_hand_over_keyspace_deletions() || request.is_some_and(|request| request.is_answered)

@@ -139,17 +139,17 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// See [`Member::received_holes`](crate::Member::received_holes).
+    /// See [`ServiceApi::received_holes`](crate::ServiceApi::received_holes).
     pub(in crate::keyspace) fn received_holes(&self) -> u64 {
         self.keyspace.as_deref().map_or(0, |state| state.received_holes)
     }
 
-    /// See [`Member::awaits_successors_from`](crate::Member::awaits_successors_from).
+    /// See [`ServiceApi::awaits_successors_from`](crate::ServiceApi::awaits_successors_from).
     pub(in crate::keyspace) fn awaits_successors_from(&self, member: NodeIndex) -> bool {
         self.keyspace.as_deref().and_then(|state| state.peers.get(member)).is_some_and(|peer| peer.has_skipped)
     }
 
-    /// See [`Member::repair_from`](crate::Member::repair_from).
+    /// See [`ServiceApi::repair_from`](crate::ServiceApi::repair_from).
     pub(in crate::keyspace) fn repair_from(&mut self, member: NodeIndex, starts: bool, now: Instant) -> bool {
         // The plain map has no holes and no passes, so there is nothing to do.
         let Some(mut cx) = self.context(now) else { return true };

@@ -130,9 +130,9 @@ pub(crate) struct KeyspaceState<S: Storage> {
     wall_clocks: WallClocks<S>,
     transactions: Transactions<S>,
     unconfirmed: Option<Unconfirmed>,
-    /// See [`Member::written_bytes`](crate::Member::written_bytes).
+    /// See [`ServiceApi::written_bytes`](crate::ServiceApi::written_bytes).
     written_bytes: usize,
-    /// See [`Member::limit_entries`](crate::Member::limit_entries).
+    /// See [`ServiceApi::limit_entries`](crate::ServiceApi::limit_entries).
     pub(crate) allowed_bytes: usize,
     pub(crate) needed_bytes: usize,
     /// When a departure has to be advanced, because a handover request is due or was answered.

@@ -68,7 +68,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// See [`Member::written_bytes`](crate::Member::written_bytes).
+    /// See [`ServiceApi::written_bytes`](crate::ServiceApi::written_bytes).
     pub(in crate::keyspace) fn written_bytes(&self) -> usize {
         self.keyspace.as_deref().map_or(0, |state| state.written_bytes)
     }

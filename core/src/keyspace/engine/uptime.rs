@@ -313,7 +313,7 @@ impl<S: Product> Engine<S> {
         self.keyspace.as_deref().is_some_and(|state| state.uptime.has_doubtful_deadlines)
     }
 
-    /// See [`Member::awaits_renewals`](crate::Member::awaits_renewals).
+    /// See [`ServiceApi::awaits_renewals`](crate::ServiceApi::awaits_renewals).
     pub(in crate::keyspace) fn awaits_renewals(&self) -> bool {
         self.keyspace.as_deref().is_some_and(|state| state.uptime.renewals.is_some() && !state.is_finished)
     }

@@ -1,8 +1,6 @@
-//! The methods of a member that need the keyspace.
+//! The methods of a member that need the keyspace, or that only its drivers call: the service and the library.
 
-// The page of `Member` shows typed keys first. The blank line keeps rustfmt from sorting the modules.
-#[cfg(feature = "alloc")]
-mod transact;
-
-mod confirm;
+mod service;
 mod status;
+
+pub use service::ServiceApi;

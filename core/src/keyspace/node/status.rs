@@ -21,14 +21,6 @@ impl<S: Application> Member<S> {
     }
 
     #[doc(hidden)]
-    /// Whether this node has just resumed from a suspension, and has not yet caught up with its peers. Keys that appear
-    /// to have expired may have been renewed, so a driver should postpone requests. This lasts at most 2 s.
-    #[must_use]
-    pub fn awaits_renewals(&self) -> bool {
-        self.engine.awaits_renewals()
-    }
-
-    #[doc(hidden)]
     /// Replaces the memory limit for holes, so that a small simulation can reach it. Needs the keyspace.
     #[cfg(all(feature = "ablation", feature = "alloc"))]
     pub fn limit_holes(&mut self, max_bytes: usize) {

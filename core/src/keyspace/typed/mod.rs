@@ -1,8 +1,8 @@
 //! Typed keys: binary-safe strings, counters, hashes, sets and sorted sets, each with an optional deadline.
 //!
-//! Read them through [`Member::keys`](crate::Member::keys), and write them in a [`Transaction`] through
-//! [`Member::transact`](crate::Member::transact). Writes need [the keyspace](crate::Options::feature_level). The plain
-//! keys of the store are the strings of database 0.
+//! Read them through [`ServiceApi::keys`](crate::ServiceApi::keys), and write them in a [`Transaction`] through
+//! [`ServiceApi::transact`](crate::ServiceApi::transact). Writes need [the keyspace](crate::Options::feature_level).
+//! The plain keys of the store are the strings of database 0.
 //!
 //! Everything is an entry of the last-writer-wins map. A *generation* is one lifetime of a key. Setting a string starts
 //! one with a *root*, which is the plain key. The first increment, field or member of a missing key starts one with a

@@ -28,8 +28,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Gives the purges that wait for a batch a deadline, if the node keeps tombstones. After a crash, the tombstones of
-    /// unsaved purges would exceed the kept space, and take the place of new keys until all members are up.
+    /// Gives the purges that wait for a batch a deadline, if the node keeps tombstones. After a crash, the tombstones
+    /// of unsaved purges would exceed the kept space, and take the place of new keys until all members are up.
     #[inline(always)]
     pub(crate) fn save_purges_soon(&mut self, now: Instant) {
         if let Some(journal) = self.journal.as_deref_mut()

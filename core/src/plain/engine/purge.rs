@@ -37,8 +37,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Called before a chunk is merged. If a gap precedes the chunk, the message's remaining tombstones get a future era.
-    /// `previous` is the dot before the chunk.
+    /// Called before a chunk is merged. If a gap precedes the chunk, the message's remaining tombstones get a future
+    /// era. `previous` is the dot before the chunk.
     #[inline(always)]
     pub(crate) fn delay_tombstones_behind_gap(&mut self, previous: Dot) {
         if LwwMap::<S>::IS_THERE && !self.uses_keyspace() && self.replica.causality.rows.is_beyond_frontier(previous) {
