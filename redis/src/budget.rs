@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use rumormill_cluster::front_end::{JobContext, Policy, Pool};
+use rumormill_core::ServiceApi as _;
 
 use super::error::{Cause, Error, Result};
 use super::limits::ATOMIC_REMOVALS_MAX;

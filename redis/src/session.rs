@@ -9,7 +9,7 @@ use rumormill_cluster::front_end::access::Role;
 use rumormill_cluster::front_end::{Capacity, Count, Direction, JobContext, Permit, Policy};
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, PREFETCH_KEYS_MAX};
-use rumormill_core::{Member, Receipt};
+use rumormill_core::{Member, Receipt, ServiceApi as _};
 
 use super::budget::{Attempts, CommandMemory, Mode, Rerun};
 use super::commands::client::{Wait, allow_watch};

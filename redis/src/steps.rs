@@ -4,9 +4,9 @@
 //! Scans read committed keys only. The session has waited for its own writes before the first step.
 
 use rumormill_cluster::front_end::JobContext;
-use rumormill_core::Receipt;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, View};
+use rumormill_core::{Receipt, ServiceApi as _};
 
 use super::commands::listing::{STEP_WORK, ScanOptions, append_if_matching, flushed_databases, scan_page};
 use super::commands::removal::{RemovalProgress, Request};

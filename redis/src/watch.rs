@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use rumormill_cluster::front_end::{JobContext, Version};
+use rumormill_core::ServiceApi as _;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, View};
 

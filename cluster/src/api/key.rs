@@ -5,9 +5,9 @@ use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill_core::Receipt;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{self, Found, Kind, TypeError, parse_integer};
+use rumormill_core::{Receipt, ServiceApi as _};
 use tokio::sync::Notify;
 
 use super::snapshot::Value;

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use rumormill_core::ServiceApi as _;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use rumormill_core::Standing;
+use rumormill_core::{ServiceApi as _, Standing};
 use serde_json::{Value as Json, json};
 use tokio::time::{sleep, timeout};
 

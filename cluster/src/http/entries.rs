@@ -1,6 +1,7 @@
 //! Requests within a key: increments, and single fields, set members and scores.
 
 use axum::http::{Method, StatusCode, Uri};
+use rumormill_core::ServiceApi as _;
 use rumormill_core::typed::{Key, Kind, parse_integer};
 use serde_json::json;
 

@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rumormill_core::id::json_len;
 use rumormill_core::storage::{Heap, TEXT_BYTES_MAX};
 use rumormill_core::typed::{COUNTER_DATABASE, Key};
-use rumormill_core::{Member, Now, OperationErrorKind as Kind, Value};
+use rumormill_core::{Member, Now, OperationErrorKind as Kind, ServiceApi as _, Value};
 
 use super::buffers::Output;
 use super::entries::{self, EditQuery, Selector};

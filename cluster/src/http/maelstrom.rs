@@ -7,7 +7,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use rumormill_core::id::json_len;
 use rumormill_core::storage::Heap;
-use rumormill_core::{Bound, Member, Now, OperationErrorKind as Kind, Value};
+use rumormill_core::{Bound, Member, Now, OperationErrorKind as Kind, ServiceApi as _, Value};
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 

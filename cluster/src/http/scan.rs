@@ -3,7 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Bytes, Key};
-use rumormill_core::{Member, Now, Value};
+use rumormill_core::{Member, Now, ServiceApi as _, Value};
 use serde_json::{Value as Json, json};
 use sha2::{Digest as _, Sha256};
 

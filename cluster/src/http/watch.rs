@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, Response};
 use axum::response::IntoResponse as _;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream;
+use rumormill_core::ServiceApi as _;
 use rumormill_core::typed::Key;
 use tokio::time::sleep;
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Instant, Member, Now, Value};
+use rumormill_core::{Instant, Member, Now, ServiceApi as _, Value};
 
 const STEP_ENTRIES: usize = 1_024;
 pub(crate) const STEP_BYTES: usize = 1 << 20;

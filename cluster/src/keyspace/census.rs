@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now, Value};
+use rumormill_core::{Member, Now, ServiceApi as _, Value};
 use tokio::time::Instant;
 
 use super::budget::{Budget, Reading, release, slot_count};

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key};
-use rumormill_core::{Applied, Event, Member, Node, Now, Value};
+use rumormill_core::{Applied, Event, Member, Node, Now, ServiceApi as _, Value};
 use serde_json::Value as Json;
 use tokio::sync::broadcast;
 use tokio::time::Instant;

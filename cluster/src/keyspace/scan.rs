@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{COUNTER_DATABASE, Key, View};
-use rumormill_core::{Instant as CoreInstant, Member, Now, Value};
+use rumormill_core::{Instant as CoreInstant, Member, Now, ServiceApi as _, Value};
 use tokio::time::Instant;
 
 /// Slots that one step of the build visits.

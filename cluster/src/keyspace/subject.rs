@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Bytes, COUNTER_DATABASE, Found, Key, Kind};
-use rumormill_core::{Member, Now, ReservedKey, Value};
+use rumormill_core::{Member, Now, ReservedKey, ServiceApi as _, Value};
 
 use super::entry::{List, Name};
 

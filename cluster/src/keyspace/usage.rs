@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::Kind;
-use rumormill_core::{Member, Now, Value};
+use rumormill_core::{Member, Now, ServiceApi as _, Value};
 use serde::Serialize;
 
 use super::budget::{Budget, Reading, slot_count};

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rumormill_core::ServiceApi as _;
 use tokio::time::Instant;
 
 use super::electorate::Ballots;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rumormill_core::Member;
 use rumormill_core::storage::Heap;
+use rumormill_core::{Member, ServiceApi as _};
 
 use super::wire::{Ask, stores};
 use crate::protocol::ballot::Frontiers;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rumormill_core::replicated::{Status as Membership, evicted_incarnation};
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now};
+use rumormill_core::{Member, Now, ServiceApi as _};
 use tokio::time::Instant;
 
 use super::Quorum;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rumormill_core::causality::Row;
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now};
+use rumormill_core::{Member, Now, ServiceApi as _};
 use tokio::time::Instant;
 
 use super::line::{Descent, Line};

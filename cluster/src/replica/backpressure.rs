@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Node};
+use rumormill_core::{Member, Node, ServiceApi as _};
 use tokio::time::Instant;
 
 use super::TICK;

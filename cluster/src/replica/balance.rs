@@ -16,6 +16,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use rumormill_core::ServiceApi as _;
 use tokio::time::Instant;
 
 use super::Replica;

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Node, Options};
+use rumormill_core::{Node, Options, ServiceApi as _};
 use rumormill_store::node::Disk;
 
 use crate::clock::Clock;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use rumormill_core::Node;
 use rumormill_core::storage::Heap;
+use rumormill_core::{Node, ServiceApi as _};
 use tokio::time::Instant;
 
 use crate::keyspace::Keyspace;

@@ -11,7 +11,7 @@ use rumormill_core::id::{hash_bytes, mix};
 use rumormill_core::replicated::{Fill, StoreCharges, StoreFill};
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{COUNTER_DATABASE, Found, Key, View};
-use rumormill_core::{LwwMap, Member, Now, Receipt, StoreBudget};
+use rumormill_core::{LwwMap, Member, Now, Receipt, ServiceApi as _, StoreBudget};
 use tokio::time::Instant;
 
 use crate::config::Config;

@@ -5,7 +5,7 @@
 use rumormill_core::id::json_len;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, Transaction};
-use rumormill_core::{Call, Member, Now, Operation, Value};
+use rumormill_core::{Call, Member, Now, Operation, ServiceApi as _, Value};
 
 use super::command::{DraftStep, Entries, Op, OpError, Restored, WriteResult};
 use super::edit::{Edit, NAME_BYTES_MAX, Outcome};

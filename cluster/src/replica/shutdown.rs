@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use rumormill_core::ServiceApi as _;
 use tokio::time::{Instant, timeout};
 
 use super::Replica;

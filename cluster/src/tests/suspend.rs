@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::time::Duration;
 
+use rumormill_core::ServiceApi as _;
 use rumormill_core::typed::Key;
 use tokio::time::sleep;
 

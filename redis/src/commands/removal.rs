@@ -9,9 +9,9 @@
 //! A removal ends when its collection is deleted or replaced. It counts as having run before that.
 
 use rumormill_cluster::front_end::{Budget, JobContext};
-use rumormill_core::Receipt;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind, Transaction, TypeError};
+use rumormill_core::{Receipt, ServiceApi as _};
 
 use super::ranges::{RankSpan, Span};
 use super::rank_bounds::RankBounds;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rumormill_cluster::front_end::access::Tokens;
 use rumormill_cluster::test_support::Network;
+use rumormill_core::ServiceApi as _;
 use rumormill_store::node::Disk;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Bytes, Found, Key, Kind};
-use rumormill_core::{Instant, Member, Now, Value};
+use rumormill_core::{Instant, Member, Now, ServiceApi as _, Value};
 
 use super::line::{self, Expiry};
 use super::record::Record;

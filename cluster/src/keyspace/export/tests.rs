@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use rumormill_core::storage::{Limits, Storage as _};
 use rumormill_core::typed::{Key, Kind, Transaction};
-use rumormill_core::{Call, Config, Instant, Node, Operation, Options};
+use rumormill_core::{Call, Config, Instant, Node, Operation, Options, ServiceApi as _};
 use serde_json::{Value as Json, json};
 use tokio::sync::broadcast;
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now};
+use rumormill_core::{Member, Now, ServiceApi as _};
 
 use super::{FULL_TIMEOUT_US, Leader};
 use crate::protocol::ballot::{ConfirmedRound, Voters};

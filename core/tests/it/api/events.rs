@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Applied, Change, Config, Event, Instant, Member, Now, Options, Strategy, Value};
+use rumormill_core::{Applied, Change, Config, Event, Instant, Member, Now, Options, ServiceApi as _, Strategy, Value};
 use rumormill_sim::{Cluster, Delay, Links};
 
 use crate::support::disk::limits;

@@ -1,7 +1,7 @@
 //! Typed client operations: `Member::execute` and its receipts.
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Bound, Config, Member, Node, Operation, OperationErrorKind as Kind, Value};
+use rumormill_core::{Bound, Config, Member, Node, Operation, OperationErrorKind as Kind, ServiceApi as _, Value};
 
 use crate::support::disk::{Disk, at, begun, sync};
 use crate::support::{limits, reseeded};

@@ -2,7 +2,7 @@
 //! flash.
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Change, Config, Member, NodeIndex, Now, SinkFull, Value, fixed_storage};
+use rumormill_core::{Change, Config, Member, NodeIndex, Now, ServiceApi as _, SinkFull, Value, fixed_storage};
 use rumormill_sim::{Cluster, Delay, Links, Speaker};
 
 use crate::support::node_with_limits;

@@ -6,7 +6,7 @@ mod schedules;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Batch, Change, Member, Node, Transmit, Value};
+use rumormill_core::{Batch, Change, Member, Node, ServiceApi as _, Transmit, Value};
 
 use crate::support::Start;
 use crate::support::disk::{

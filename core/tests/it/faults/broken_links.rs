@@ -1,7 +1,7 @@
 //! While a path of working links connects two nodes, a write reaches the other within 10 s, in simulated time.
 
 use rumormill_core::storage::Limits;
-use rumormill_core::{Change, Config, Member, Options, Strategy, Value};
+use rumormill_core::{Change, Config, Member, Options, ServiceApi as _, Strategy, Value};
 use rumormill_sim::{Delay, Links};
 
 use crate::support::{CALM, Rng, Sim, for_seeds, limits, messages_during, sample};

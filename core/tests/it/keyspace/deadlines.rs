@@ -1,5 +1,7 @@
 //! A TTL is a deadline.
 
+use rumormill_core::ServiceApi as _;
+
 use super::*;
 
 const HOUR_MS: u64 = 3_600_000;

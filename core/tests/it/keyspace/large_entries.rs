@@ -1,7 +1,7 @@
 //! Keys and values beyond `Limits::text_bytes`, which need `Options::large_entries` and the keyspace.
 
 use rumormill_core::storage::{LARGE_ENTRY_BYTES, LARGE_TEXT_BYTES, Limits};
-use rumormill_core::{Change, Operation, OperationErrorKind, Options, Strategy, UpdateError, Value};
+use rumormill_core::{Change, Operation, OperationErrorKind, Options, ServiceApi as _, Strategy, UpdateError, Value};
 use rumormill_sim::Links;
 
 use super::{Form, LAN, Setup, Sim, min_message_bytes, options};

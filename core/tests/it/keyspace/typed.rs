@@ -15,6 +15,7 @@ mod sorted;
 mod transactions;
 mod waits;
 
+use rumormill_core::ServiceApi as _;
 use rumormill_core::typed::{Bytes, Decimal, Key, Kind, Transaction, View};
 
 use super::*;

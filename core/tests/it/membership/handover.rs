@@ -2,7 +2,7 @@
 //! theirs.
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Change, Config, Instant, Member, Strategy, Value};
+use rumormill_core::{Change, Config, Instant, Member, ServiceApi as _, Strategy, Value};
 use rumormill_sim::{Delay, Links};
 
 use crate::support::disk::{self, Disk, at};

@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 
 use rumormill_core::storage::Limits;
-use rumormill_core::{Change, Config, Options, Strategy, Value};
+use rumormill_core::{Change, Config, Options, ServiceApi as _, Strategy, Value};
 use rumormill_sim::{Delay, Links};
 
 use crate::support::{CALM, Rng, Sim, for_seeds, limits, operate, sample};

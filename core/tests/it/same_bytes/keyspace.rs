@@ -12,7 +12,7 @@ use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::typed::{Key, Kind, Transaction};
 use rumormill_core::{
     Bound, Config, FEATURE_LEVEL_MAX, Member, Now, Operation, OperationError, OperationErrorKind, Options, Receipt,
-    StoreBudget, Strategy, Value,
+    ServiceApi as _, StoreBudget, Strategy, Value,
 };
 use rumormill_sim::{Cluster, Condition, Delay, Disk, Links};
 

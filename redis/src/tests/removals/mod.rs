@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rumormill_cluster::front_end::Policy;
 use rumormill_cluster::test_support::{Config, Network, PrimaryMode};
+use rumormill_core::ServiceApi as _;
 use rumormill_core::typed::Key;
 use tokio::time::sleep;
 

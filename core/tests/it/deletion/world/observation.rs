@@ -1,6 +1,6 @@
 //! Compares what a node shows with the history, and reads the inner state on which the documented limits depend.
 
-use rumormill_core::Value;
+use rumormill_core::{ServiceApi as _, Value};
 use rumormill_sim::Cluster;
 
 use super::{ELEMENT_STAMP_US, SET, Seat, Status, World};

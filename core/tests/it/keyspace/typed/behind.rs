@@ -1,5 +1,7 @@
 //! A node that is behind does not harm the others.
 
+use rumormill_core::ServiceApi as _;
+
 use super::*;
 
 const USERS: usize = 40;

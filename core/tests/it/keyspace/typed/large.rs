@@ -1,6 +1,6 @@
 //! The model of the merge rules under random scripts, and collections that are too large for one step.
 
-use rumormill_core::StoreBudget;
+use rumormill_core::{ServiceApi as _, StoreBudget};
 use rumormill_sim::Condition;
 
 use super::*;

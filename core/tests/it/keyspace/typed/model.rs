@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
 use rumormill_core::typed::{Bytes, Decimal, Key, Kind, Transaction, View};
-use rumormill_core::{Change, Config, LwwMap, Member, Node, Now, Operation, OperationErrorKind, Options, Value};
+use rumormill_core::{
+    Change, Config, LwwMap, Member, Node, Now, Operation, OperationErrorKind, Options, ServiceApi as _, Value,
+};
 use rumormill_sim::{Cluster, Disk, Links};
 
 const STEPS_MAX: usize = 300;

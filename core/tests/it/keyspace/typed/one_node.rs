@@ -1,6 +1,6 @@
 //! One node behaves like a plain map of typed values, whatever waits for its disk.
 
-use rumormill_core::OperationErrorKind;
+use rumormill_core::{OperationErrorKind, ServiceApi as _};
 
 use super::*;
 use crate::support::{Rng, seeds};

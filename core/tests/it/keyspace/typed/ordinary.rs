@@ -12,6 +12,8 @@
 
 mod faults;
 
+use rumormill_core::ServiceApi as _;
+
 use super::super::schedules::State;
 use super::*;
 use crate::support::{Rng, assert_rare, seeds};

@@ -1,5 +1,7 @@
 //! Sorted sets: a sliding-window limiter, and the index of large sets.
 
+use rumormill_core::ServiceApi as _;
+
 use super::*;
 use crate::support::{Rng, seeds};
 

@@ -1,6 +1,6 @@
 //! A transaction that exceeds an ordinary message arrives whole. The checks follow every message.
 
-use rumormill_core::Unconfirmed;
+use rumormill_core::{ServiceApi as _, Unconfirmed};
 
 use super::*;
 

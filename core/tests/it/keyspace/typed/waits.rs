@@ -1,5 +1,6 @@
 //! What check-ins, resync passes and handovers wait for, and what they must not wait for.
 
+use rumormill_core::ServiceApi as _;
 use rumormill_sim::Condition;
 
 use super::*;

@@ -8,6 +8,7 @@ use rumormill_cluster::front_end::Count;
 use rumormill_cluster::test_support::log::Log;
 use rumormill_cluster::test_support::nodes::{key, targets};
 use rumormill_cluster::test_support::{Error, Op, OpError, PrimaryMode};
+use rumormill_core::ServiceApi as _;
 use rumormill_core::typed::Key;
 use rumormill_store::LogFile;
 use serde_json::json;
