@@ -68,6 +68,8 @@ def main() -> int:
     ]
     # One run per folder, because scripts in different folders share module names. Older imports are not judged.
     mypy = ["mypy", "--disallow-untyped-defs", "--follow-imports=silent", f"--cache-dir={TOOLS / 'cache'}"]
+    # The folder `redis` is a Rust crate, and must not stand in for the Python package.
+    mypy.append("--no-namespace-packages")
     typed = [file for file in files if not is_test(file)]
     for folder in sorted({file.parent for file in typed}):
         results.append(passes(*mypy, "--scripts-are-modules", *(file for file in typed if file.parent == folder)))
