@@ -191,11 +191,6 @@ impl<T: Copy + 'static> PeerTable<T> for Sparse<T> {
         Some(self.find(at).copied().unwrap_or_else(|| make(at as u32)))
     }
 
-    fn item_or<'t>(&'t self, at: usize, untouched: &'t T) -> &'t T {
-        assert!(at < self.len, "there is no item {at}");
-        self.find(at).unwrap_or(untouched)
-    }
-
     fn item_mut(&mut self, at: usize) -> &mut T {
         let item = self.item(at).unwrap_or_else(|| panic!("there is no item {at}"));
         if let Touched::Few(few) = &self.touched
@@ -216,13 +211,6 @@ impl<T: Copy + 'static> PeerTable<T> for Sparse<T> {
                 &mut few[found].1
             }
             Touched::All(all) => &mut all[at],
-        }
-    }
-
-    fn touched_mut(&mut self, at: usize) -> Option<&mut T> {
-        match &mut self.touched {
-            Touched::Few(few) => place(few, at).ok().map(|found| &mut few[found].1),
-            Touched::All(all) => all.get_mut(at),
         }
     }
 
@@ -247,14 +235,6 @@ impl<T: Copy + 'static> PeerTable<T> for Sparse<T> {
     fn all_touched(&self) -> impl Iterator<Item = &T> {
         let (few, all) = self.parts();
         few.iter().map(|(_, item)| item).chain(all)
-    }
-
-    fn all_touched_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        let (few, all): (&mut [(u32, T)], &mut [T]) = match &mut self.touched {
-            Touched::Few(few) => (few, &mut []),
-            Touched::All(all) => (&mut [], all),
-        };
-        few.iter_mut().map(|(_, item)| item).chain(all)
     }
 }
 

@@ -18,11 +18,6 @@ pub trait PeerTable<T: Copy + 'static>: Clone {
     fn count(&self) -> usize;
     /// Returns a copy of an item.
     fn item(&self, at: usize) -> Option<T>;
-    /// Returns an item. `untouched` must equal the item that the table was filled with.
-    ///
-    /// # Panics
-    /// If `at` is out of range.
-    fn item_or<'t>(&'t self, at: usize, untouched: &'t T) -> &'t T;
     /// Returns an item for modification.
     ///
     /// # Panics
@@ -35,16 +30,12 @@ pub trait PeerTable<T: Copy + 'static>: Clone {
             *self.item_mut(at) = item;
         }
     }
-    /// Returns an item for modification, or `None` if it is out of range or known to be unmodified.
-    fn touched_mut(&mut self, at: usize) -> Option<&mut T>;
     /// Swaps two items.
     fn swap_items(&mut self, one: usize, other: usize);
     /// Iterates over the possibly modified items with their indices, starting at `first` and wrapping around.
     fn touched_from(&self, first: u32) -> impl Iterator<Item = (u32, T)>;
     /// Iterates over the possibly modified items.
     fn all_touched(&self) -> impl Iterator<Item = &T>;
-    /// Iterates mutably over the possibly modified items.
-    fn all_touched_mut(&mut self) -> impl Iterator<Item = &mut T>;
 }
 
 impl<T: Copy + 'static, B: Buf<T>> PeerTable<T> for B {
@@ -82,18 +73,8 @@ impl<T: Copy + 'static, B: Buf<T>> PeerTable<T> for B {
     }
 
     #[inline(always)]
-    fn item_or<'t>(&'t self, at: usize, _: &'t T) -> &'t T {
-        &self[at]
-    }
-
-    #[inline(always)]
     fn item_mut(&mut self, at: usize) -> &mut T {
         &mut self[at]
-    }
-
-    #[inline(always)]
-    fn touched_mut(&mut self, at: usize) -> Option<&mut T> {
-        self.get_mut(at)
     }
 
     #[inline(always)]
@@ -113,10 +94,5 @@ impl<T: Copy + 'static, B: Buf<T>> PeerTable<T> for B {
     #[inline(always)]
     fn all_touched(&self) -> impl Iterator<Item = &T> {
         self.iter()
-    }
-
-    #[inline(always)]
-    fn all_touched_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.iter_mut()
     }
 }
