@@ -61,6 +61,8 @@ def arguments(command: str, removed: int) -> list[str]:
         return [member(number) for number in range(removed)]
     if command == "ZREMRANGEBYLEX":
         return ["-", f"({member(removed)}"]
+    if command == "RENAME":
+        return [f"{KEY}:renamed"]
     return [] if command == "DEL" else ["0", str(removed - 1)]
 
 
@@ -119,7 +121,7 @@ def run_cluster(product: Product, nodes: int, is_durable: bool) -> Iterator[Serv
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("commands", nargs="*", metavar="COMMAND", default=COMMANDS)
+    parser.add_argument("commands", nargs="*", metavar="COMMAND", default=COMMANDS, help="also RENAME")
     parser.add_argument("--bin", type=Path, default=ROOT / "target/release/rumormill-net")
     parser.add_argument("--members", type=int, nargs="+", default=[40_000, 100_000, 400_000, 1_000_000])
     parser.add_argument("--primary", action="store_true", help="three nodes with --redis-primary majority")
@@ -133,14 +135,15 @@ def main() -> int:
     print("|---|---|---|---|---|---|")
     for command in args.commands:
         for members in args.members:
-            removed = members if command == "DEL" else members * 7 // 8
+            removed = members if command in ("DEL", "RENAME") else members * 7 // 8
             for product in products:
                 with run_cluster(product, 3 if args.primary else 1, args.disk) as server:
                     result = measure(server, command, members, removed)
 
                 figures = f"{result.reply_s:.2f} | {1e6 * result.cpu_s / removed:.1f} | {result.longest_wait_ms:.0f}"
                 print(f"| `{command}` | {removed:,} | {product.name} | {figures} |", flush=True)
-                if product.name == RUMORMILL and (command == "DEL" or removed > ATOMIC_MEMBERS_MAX):
+                runs_in_steps = command != "RENAME" and removed > ATOMIC_MEMBERS_MAX
+                if product.name == RUMORMILL and (command == "DEL" or runs_in_steps):
                     meets_target &= result.longest_wait_ms < WAIT_MAX_MS
     return int(not meets_target)
 
