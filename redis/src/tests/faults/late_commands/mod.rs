@@ -72,6 +72,20 @@ impl World {
         digests.iter().all(|digest| digest.is_ok() && *digest == digests[0])
     }
 
+    /// Replaces the primary until `n1` has that role.
+    fn hand_role_to_n1(&mut self) {
+        for _ in 0..5 {
+            let primary = self.primaries()[0];
+            if primary == 0 {
+                return;
+            }
+
+            self.crash(primary);
+            self.until(20, |world| !world.primaries().is_empty());
+            self.restart([primary]);
+        }
+    }
+
     /// Writes a cart at the primary `n1`, cuts off `side`, and lets `n1` run a deletion that it cannot get confirmed.
     fn strand(&mut self, side: &[usize]) {
         assert_eq!(self.ask(0, "SADD cart apple"), ":1");
@@ -436,6 +450,9 @@ fn writes_from_before_the_voters_survive_a_failover() {
 
     world.heal(3);
     world.settle();
+    // The founders' election can depend on how fast the real disks are.
+    world.hand_role_to_n1();
+
     world.strand(&[0]);
     world.fail_over();
     world.heal(3);
