@@ -266,12 +266,12 @@ fn the_old_replicas_return_if_the_successor_is_lost_before_a_majority_has_its_da
         world.run(5);
         fill(&mut world, 0);
 
-        let limit_links = |world: &World, names: [&str; 2], bytes_per_second| {
+        let limit_links = |world: &World, names: [&str; 2]| {
             for name in names {
-                world.cluster.network.set_link_bandwidth(key("n2"), key(name), bytes_per_second);
+                world.cluster.network.set_link_bandwidth(key("n2"), key(name), 8_000);
             }
         };
-        limit_links(&world, ["n4", "n5"], 8_000);
+        limit_links(&world, ["n4", "n5"]);
         world.strand(&[0, 2]);
         let has_base = |world: &World, at: usize, term| {
             world
@@ -287,11 +287,14 @@ fn the_old_replicas_return_if_the_successor_is_lost_before_a_majority_has_its_da
         };
         let term = world.node(1).handle.status().process().election.ballot.standing.as_ref().unwrap().base;
         world.until(30, |world| has_base(world, 1, term));
-        limit_links(&world, ["n1", "n3"], 30_000);
-        world.block(|_, _| false);
+
+        // Were they to reach `n4` and `n5` before they discard, they would pass the pages on.
+        limit_links(&world, ["n1", "n3"]);
+        world.block(|from, to| from != 1 && to != 1 && (from >= 3) != (to >= 3));
         world.until(30, |world| world.is_refetching(0) && world.is_refetching(2));
 
         world.wipe(1);
+        world.block(|_, _| false);
         world.until(60, |world| world.primaries().len() == 1);
 
         let primary = world.primaries()[0];
