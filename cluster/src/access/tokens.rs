@@ -152,7 +152,13 @@ pub const fn name(role: Role) -> &'static str {
 /// The file is initially unreadable or invalid.
 pub async fn follow(path: PathBuf) -> Result<InForce, String> {
     warn_if_shared(&path);
-    files::follow_with(vec![path], Tokens::load).await.map_err(|why| format!("--tokens-file {why}"))
+    // A pipe, such as that of `<(command)`, is empty once it has been read. That revokes no token.
+    let is_pipe = tokio::fs::metadata(&path).await.is_ok_and(|metadata| !metadata.is_file());
+    let load = move |contents: &Contents| match contents {
+        Ok(files) if is_pipe && files[0].is_empty() => Reload::Invalid("the pipe is empty".into()),
+        _ => Tokens::load(contents),
+    };
+    files::follow_with(vec![path], load).await.map_err(|why| format!("--tokens-file {why}"))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Clients with the right token, with a wrong one and with none.
 
-use std::fs;
+use std::process::Command;
+use std::{fs, thread};
 
 use crate::support::{Folder, Node, binary, until};
 
@@ -76,6 +77,25 @@ fn a_token_grants_its_role_until_the_file_changes() {
     fs::write(&file, tokens("read-read-read-2")).unwrap();
     until("the old token is refused", || ask(read, "GET", "/set", "") == 401);
     assert_eq!(ask("read-read-read-2", "GET", "/set", ""), 200);
+}
+
+#[test]
+fn the_tokens_of_a_pipe_stay_valid_after_it_has_been_read() {
+    let folder = Folder::new("pipe");
+    let pipe = folder.at("tokens");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let node = thread::scope(|scope| {
+        scope.spawn(|| fs::write(&pipe, format!("admin {KEPT}")).unwrap());
+        Node::start("n1", &["--tokens-file", &pipe])
+    });
+
+    // While a writer opens the pipe, it reads as empty, like that of `<(command)` after the first time.
+    until("the node has read the pipe again", || {
+        fs::write(&pipe, "").unwrap();
+        node.log.lock().unwrap().try_iter().any(|line| line.contains("previous contents"))
+    });
+
+    assert_eq!(node.ask_with("GET", "/keys", &format!("authorization: Bearer {KEPT}\r\n"), "").0, 200);
 }
 
 #[test]
