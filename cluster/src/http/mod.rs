@@ -162,9 +162,6 @@ pub(crate) fn router(app: App) -> Router {
     // A parameter that is ignored can be a mistake that matters, such as a TTL or a number of members.
     let no_parameters = map_request(async |request: Request<Body>| reject_parameters(request.uri()).map(|()| request));
     Router::new()
-        .route("/", get(page::page))
-        .route("/page.css", get(page::style))
-        .route("/page.js", get(page::script))
         .route("/set", post(maelstrom::add_to_set))
         .route("/counter", get(maelstrom::counter).post(maelstrom::add_to_counter))
         .route("/store/", get(maelstrom::get_empty).delete(maelstrom::delete_empty))
@@ -192,6 +189,10 @@ pub(crate) fn router(app: App) -> Router {
         .route("/export", get(export::export))
         .route("/usage", get(usage::usage))
         .route("/ready", get(operation::ready))
+        // The page ignores parameters, because browsers and sign-in proxies add their own.
+        .route("/", get(page::page))
+        .route("/page.css", get(page::style))
+        .route("/page.js", get(page::script))
         .fallback(|| async { Problem::new(StatusCode::NOT_FOUND, "no such endpoint") })
         .method_not_allowed_fallback(|| async { Problem::method_not_allowed() })
         .layer(limit)

@@ -57,7 +57,8 @@ async fn the_document_has_exactly_the_routes_methods_and_parameters_of_the_api()
             let operation = &item[if method == "head" { "get" } else { method }];
             let (status, _) = probe(&node, method, &path).await;
             assert_eq!(status != 405, operation.is_object(), "{method} {path}");
-            if method == "head" || !operation.is_object() {
+            let ignores_parameters = ["/", "/page.css", "/page.js"].contains(&&*path);
+            if method == "head" || !operation.is_object() || ignores_parameters {
                 continue;
             }
 

@@ -9,6 +9,14 @@ fn figure(page: &str, term: &str) -> String {
 }
 
 #[test]
+fn the_page_ignores_the_parameters_that_browsers_and_proxies_add() {
+    let node = Node::start("n1", &[]);
+    for path in ["/?authuser=0", "/page.css?v=2", "/page.js?v=2"] {
+        assert_eq!(node.status("GET", path, ""), 200, "{path}");
+    }
+}
+
+#[test]
 fn the_page_agrees_with_dbsize_info_and_the_metrics() {
     let node = Node::with_redis("n1", &[]);
     let mut client = node.resp();
