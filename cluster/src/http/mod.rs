@@ -9,6 +9,7 @@ mod cluster;
 mod entries;
 pub(crate) mod export;
 mod figures;
+mod hang_up;
 mod history;
 mod import;
 mod import_key;

@@ -233,6 +233,23 @@ fn a_client_that_closes_its_sending_side_gets_its_response() {
 }
 
 #[test]
+fn a_stream_of_events_ends_when_its_client_hangs_up() {
+    let node = Node::start("n1", &[]);
+    for path in ["/keys?watch", "/changes"] {
+        let mut stream = BufReader::new(node.connect());
+        write!(stream.get_mut(), "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+        assert!(read_head(&mut stream).starts_with("HTTP/1.0 200"), "{path}");
+
+        // To the node, this looks like a client that has gone.
+        stream.get_ref().shutdown(Shutdown::Write).unwrap();
+
+        // A heartbeat is a comment. It would come before the end if only a failed write ended the stream.
+        let heartbeat = stream.lines().map(Result::unwrap).find(|line| line.starts_with(':'));
+        assert_eq!(heartbeat, None, "{path}");
+    }
+}
+
+#[test]
 fn a_body_that_declares_too_much_is_refused_before_it_is_sent() {
     const LIMIT: usize = 4 << 20;
     let node = Node::start("n1", &[]);
