@@ -82,6 +82,12 @@ async fn info(connection: &mut Connection, section: &str) -> io::Result<String> 
 
 /// The writes to all databases since the source last saved them, if it reports that.
 pub(super) async fn write_count(connection: &mut Connection) -> Option<u64> {
+    // A replica also counts each key that expires, because it receives a deletion from its primary.
+    let replication = info(connection, "replication").await.ok()?;
+    if replication.contains("role:slave") {
+        return None;
+    }
+
     let persistence = info(connection, "persistence").await.ok()?;
     persistence.lines().find_map(|line| line.strip_prefix("rdb_changes_since_last_save:")?.trim().parse().ok())
 }
@@ -169,7 +175,26 @@ async fn probe_databases(connection: &mut Connection, only: Option<u32>) -> io::
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::net::TcpListener;
+
     use super::*;
+
+    #[tokio::test]
+    async fn only_a_primary_has_a_count_of_writes() {
+        for (role, expected) in [("master", Some(7)), ("slave", None)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = Address::Tcp(listener.local_addr().unwrap().to_string());
+            let mut connection = Connection::open(&address).await.unwrap();
+            let (mut source, _) = listener.accept().await.unwrap();
+            let info = format!("role:{role}\r\nrdb_changes_since_last_save:7\r\n");
+            let reply = format!("${}\r\n{info}\r\n", info.len());
+            // Both sections of `INFO` get this reply.
+            source.write_all(reply.repeat(2).as_bytes()).await.unwrap();
+
+            assert_eq!(write_count(&mut connection).await, expected, "{role}");
+        }
+    }
 
     #[test]
     fn the_keyspace_of_redis_and_valkey_is_parsed() {
