@@ -26,8 +26,8 @@ pub(super) fn ttl_ms(ttl: Duration) -> u64 {
 }
 
 /// A write that has already started. Awaiting it waits until the write survives this process: it is on this node's disk
-/// or, without a disk, on a second member. A diskless node that is connected to no member that has caught up has the
-/// write only in its memory. In a cluster with a Redis primary, a majority stores the write in either case.
+/// or, without a disk, on a second member. If all other members are unreachable, catching up or full, a diskless node
+/// has the write only in its memory. In a cluster with a Redis primary, a majority stores the write in either case.
 ///
 /// Local reads see a completed write. Dropping this future, for example in a timeout, does not cancel the write.
 /// [`copies`](Self::copies) waits for more members, or for fewer. `T` is what the write returns.

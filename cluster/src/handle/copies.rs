@@ -28,6 +28,12 @@ impl Required {
     }
 }
 
+/// A member that is catching up confirms nothing until its transfer ends, which can take minutes. A member that has
+/// rejected an entry confirms no later write until it has space, not even the deletions that would free some.
+fn can_confirm(peer: &Peer) -> bool {
+    peer.is_connected && !peer.metadata.as_ref().is_some_and(|metadata| metadata.is_behind || metadata.is_full)
+}
+
 impl Handle {
     /// The size of a majority of the actual or the expected members, whichever is larger. Members that have shut down
     /// cleanly and await eviction are not counted, but they never reduce the majority to this node alone.
@@ -73,22 +79,31 @@ impl Handle {
             return true;
         }
 
-        // A member that is catching up confirms nothing until its transfer ends, which can take minutes. It still gets
-        // one interval, because it may have finished without this node knowing.
-        let can_confirm =
-            |peer: &Peer| peer.is_connected && !peer.metadata.as_ref().is_some_and(|metadata| metadata.is_behind);
         let mut copied = pin!(self.await_copies(receipt, 2, deadline));
         loop {
-            let copies = self.until(Instant::now() + POLL_INTERVAL, copied.as_mut()).await;
+            // Every connected member gets one interval, because it may have recovered without this node knowing.
+            let next_poll = Instant::now() + POLL_INTERVAL;
+            let copies = self.until(next_poll, copied.as_mut()).await;
             if copies.is_some_and(|copies| copies >= 2) {
                 return true;
             }
-            if !self.has_member(can_confirm) {
-                return !self.status().has_stopped();
+            if self.status().has_stopped() {
+                // A shutdown succeeds only if another member stores all writes.
+                return self.status().stopped().await.is_ok();
             }
-            if copies.is_some() {
+            if !self.has_member(can_confirm) {
+                return true;
+            }
+            if copies.is_none() {
+                continue;
+            }
+            if Instant::now() >= deadline {
                 return false;
             }
+
+            // The replica task has dropped the request, because too many writes wait or the node is stopping.
+            self.until(next_poll.min(deadline), self.status().stopped()).await;
+            copied.set(self.await_copies(receipt, 2, deadline));
         }
     }
 

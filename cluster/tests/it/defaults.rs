@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use rumormill_cluster::Error;
 use rumormill_cluster::test_util::Network;
 use tokio::time::{Instant, sleep};
 
-use crate::{MINUTE, SECOND, member};
+use crate::{MINUTE, SECOND, joined, member};
 
 const LATENCY: Duration = Duration::from_millis(20);
 
@@ -83,4 +84,48 @@ async fn a_write_that_a_connected_member_does_not_confirm_in_time_is_unconfirmed
     let written = one.map::<bool>("orders").insert("slow", &true).within(SECOND).await;
 
     assert!(matches!(written, Err(Error::Unconfirmed { copies: 1, .. })), "{written:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bulk_load_may_await_all_of_its_writes_together() {
+    // More than the node tracks copies for, and fewer than it queues.
+    const WRITES: usize = 12_000;
+    let network = Network::new();
+    let [one, two] = network.start(["one", "two"]).await;
+    network.set_latency(LATENCY);
+    let numbers = one.map::<usize>("numbers");
+
+    let results = join_all((0..WRITES).map(|number| numbers.insert(&number.to_string(), &number))).await;
+
+    assert_eq!(results.iter().filter(|result| result.is_ok()).count(), WRITES);
+    assert_eq!(two.map::<usize>("numbers").len(), WRITES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_succeeds_when_the_only_other_member_is_too_full_to_store_it() {
+    const SMALL_CAPACITY: usize = 20;
+    let network = Network::new();
+    let [large] = network.start(["large"]).await;
+    let small = joined(network.builder("small").max_keys(SMALL_CAPACITY)).await;
+    let numbers = large.map::<usize>("numbers");
+
+    for number in 0..2 * SMALL_CAPACITY {
+        numbers.insert(&number.to_string(), &number).await.unwrap();
+    }
+    numbers.remove("0").await.unwrap();
+
+    assert!(!small.is_ready(), "the small member should be missing entries");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_in_flight_succeeds_if_a_stop_hands_it_over() {
+    let network = Network::new();
+    let [one, two] = network.start(["one", "two"]).await;
+    network.set_latency(LATENCY);
+
+    let written = one.map::<bool>("orders").insert("last", &true);
+    one.stop().await.unwrap();
+
+    written.await.unwrap();
+    assert_eq!(two.map::<bool>("orders").get("last").unwrap(), Some(true));
 }
