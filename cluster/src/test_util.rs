@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::api::builder::{Builder, Launcher, Starting, recover};
 use crate::api::node::Node;
@@ -23,6 +23,8 @@ use crate::transport::{Key, memory};
 const SECRET: &str = "a secret that only tests use";
 /// How long nodes may take to join or to converge.
 const TIMEOUT: Duration = Duration::from_mins(2);
+/// How long a new member that has the data may take to learn that it has caught up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first and the longest interval between two convergence checks.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
@@ -118,7 +120,8 @@ impl Network {
     }
 
     /// Waits until all members that can reach each other have the same state. That state includes all writes that were
-    /// started before this call.
+    /// started before this call. New members then answer reads, unless they are isolated or expect further members.
+    /// Such a member delays each call by 5 s.
     ///
     /// # Panics
     /// They do not converge within two minutes.
@@ -129,6 +132,14 @@ impl Network {
             assert!(started.elapsed() < TIMEOUT, "the members should converge before the timeout");
             sleep(pause).await;
             pause = (2 * pause).min(POLL_INTERVAL_MAX);
+        }
+
+        // A new member has the data before its peers have confirmed that, and refuses reads in between.
+        let running: Vec<_> = self.0.nodes().running.values().cloned().collect();
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        for handle in running.iter().filter(|handle| handle.check_readable().is_err()) {
+            // A test may keep a node from joining on purpose.
+            let _ = timeout_at(deadline, handle.status().clone().wait_until_joined()).await;
         }
     }
 

@@ -129,3 +129,19 @@ async fn a_write_in_flight_succeeds_if_a_stop_hands_it_over() {
     written.await.unwrap();
     assert_eq!(two.map::<bool>("orders").get("last").unwrap(), Some(true));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_instance_answers_once_the_network_has_settled() {
+    // `settled` polls, so the latency decides in which phase of the join it finds equal states.
+    for latency in (0..200).step_by(7).map(Duration::from_millis) {
+        let network = Network::new();
+        let [first, _second, _third] = network.start(["first", "second", "third"]).await;
+        first.map::<bool>("banned").insert("eve", &true).await.unwrap();
+        network.set_latency(latency);
+
+        let newcomer = network.builder("newcomer").start().await.unwrap();
+        network.settled().await;
+
+        assert_eq!(newcomer.map::<bool>("banned").get("eve").unwrap(), Some(true));
+    }
+}
