@@ -106,6 +106,7 @@ fn obstacle(name: &str, status: &Status, voters: &Voters, ballots: &Ballots, has
     let peer = status.peers().peers.get(name).cloned();
     // A library member votes even if its application is not ready. So does a node that drains together with this one.
     let must_be_ready = ballot.endpoint.is_some() && status.process().phase == Phase::Serving;
+    let is_spare = standing.is_transient && !voters.names().any(|voter| **voter == *name);
     let leaves_first = ballot.leave == Some(Leave::Approved) || (ballot.leave.is_some() && name < &*status.name);
 
     if leaves_first {
@@ -116,7 +117,7 @@ fn obstacle(name: &str, status: &Status, voters: &Voters, ballots: &Ballots, has
         broken("has a full store", "delete keys or raise its capacity")
     } else if !has_responded {
         broken("does not respond", "restart it")
-    } else if !voters.includes(name, standing.storage) {
+    } else if !voters.includes(name, standing.storage) && !is_spare {
         Some("is not a voter yet (retry once it is ready)".into())
     } else if must_be_ready && !peer.as_ref().is_some_and(Peer::is_ready) {
         broken("is not ready", "fix what its /ready reports")

@@ -6,4 +6,5 @@ mod failover;
 mod late_commands;
 mod leaving;
 mod slow_links;
+mod transient;
 mod world;

@@ -44,6 +44,8 @@ pub(super) struct Process {
 pub(super) struct World {
     pub(super) cluster: Cluster,
     pub(super) mode: PrimaryMode,
+    /// The nodes from this one on embed the library, and have no mode.
+    pub(super) first_instance: usize,
     /// Adjusts the configuration of each process that starts.
     pub(super) configure: fn(&mut Config),
     /// In the order of [`NAMES`]. `None` while a node is down.
@@ -84,6 +86,7 @@ impl World {
         Self {
             cluster: Cluster::default(),
             mode: PrimaryMode::Majority,
+            first_instance: NAMES.len(),
             configure: |_| {},
             processes: (0..size).map(|_| None).collect(),
             folder: (disks == Disks::On)
@@ -140,7 +143,8 @@ impl World {
             config.core.config.incarnation = wall_us;
             config.core.config.gossip_interval_ms = Some(350);
             config.clock = Clock::simulated(wall_us);
-            config.primary_mode = self.mode;
+            config.is_embedded = at >= self.first_instance;
+            config.primary_mode = if config.is_embedded { PrimaryMode::Off } else { self.mode };
             config.disk = Disk::new(self.folder.clone());
             config.simulates_full_disk = is_full;
             (self.configure)(config);
@@ -317,19 +321,22 @@ impl World {
         self.node(at).handle.status().readiness().is_ok()
     }
 
-    /// Whether all running nodes are ready, reach a primary, and know that they are the voters.
+    /// Whether all running nodes are ready, reach a primary, and know that they are the voters. Transient members
+    /// need not vote.
     pub(super) fn is_settled(&self) -> bool {
         let statuses = || self.processes.iter().flatten().map(|process| process.node.handle.status());
         let standings = statuses().map(|status| status.process().election.ballot.standing.clone());
         let Some(standings) = standings.collect::<Option<Vec<_>>>() else { return false };
 
+        let votes = || statuses().zip(&standings).map(|(status, own)| own.voters.includes(&status.name, own.storage));
+
         self.primaries().len() == 1
-            && statuses().zip(&standings).all(|(status, standing)| {
+            && statuses().zip(&standings).zip(votes()).all(|((status, standing), is_voter)| {
                 status.readiness().is_ok()
                     && status.primary().is_some()
                     && standing.voters == standings[0].voters
-                    && standing.voters.includes(&status.name, standing.storage)
-                    && standing.voters.names().count() == standings.len()
+                    && (is_voter || standing.is_transient)
+                    && standing.voters.names().count() == votes().filter(|is_voter| *is_voter).count()
             })
     }
 

@@ -176,12 +176,15 @@ impl Nemesis {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn random_faults_lose_no_acknowledged_write_and_bring_back_no_late_command() {
-    for seed in seeds(4) {
+    for seed in seeds(6) {
         let log = Log::capture();
         // Any four consecutive seeds cover both sizes, with and without disks.
         let size = if seed.is_multiple_of(2) { 3 } else { 5 };
         let disks = if seed % 4 < 2 { Disks::On } else { Disks::Off };
-        let mut world = World::new(NAMES.len(), disks, seed).start(size);
+        let mut world = World::new(NAMES.len(), disks, seed);
+        // In one of three runs, the last two nodes are transient members.
+        world.first_instance = if seed.is_multiple_of(3) { 3 } else { NAMES.len() };
+        let mut world = world.start(size);
         let mut history = History::default();
         let mut nemesis = Nemesis { size, may_lose: true, was_refetching: Default::default() };
         fill(&mut world, 0);

@@ -1,0 +1,107 @@
+//! Which members should be voters. The leader makes each change safe, whichever they are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::protocol::ballot::VoterSet;
+use crate::status::Names;
+
+/// No voter is dropped below this number while it is a member. Two voters tolerate no failure.
+const REMAINING_VOTERS_MIN: usize = 3;
+
+/// The connected voters whose disks are full.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FullDisks {
+    pub(crate) names: BTreeSet<Arc<str>>,
+    /// The other connected voters are no quorum.
+    pub(crate) block_writes: bool,
+}
+
+/// The membership, as the election sees it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Roster {
+    pub(crate) members: Names,
+    pub(crate) departed: Names,
+    /// The connected members that follow the claim, including this node.
+    pub(crate) followers: BTreeSet<Arc<str>>,
+    /// For each member that this process has heard: whether it is transient.
+    pub(crate) is_transient: BTreeMap<Arc<str>, bool>,
+    pub(crate) full_disks: FullDisks,
+}
+
+impl Roster {
+    /// Removes the members that should not vote from `candidates`. `voters` are the present ones.
+    pub(super) fn select_voters(&self, candidates: &mut VoterSet, voters: &VoterSet) {
+        if candidates.keys().filter(|name| !self.departed.contains(*name)).count() >= REMAINING_VOTERS_MIN {
+            candidates.retain(|name, _| !self.departed.contains(name));
+        }
+
+        let is_transient = |name: &Arc<str>| self.is_transient.get(name).copied();
+        let permanent = candidates.keys().filter(|name| is_transient(name) == Some(false)).count();
+        let mut transient: Vec<_> =
+            candidates.keys().filter(|name| is_transient(name) == Some(true)).cloned().collect();
+        let others = candidates.len() - transient.len();
+
+        // Transient voters that vanish together, or pile up in rollouts, would take the majority with them.
+        let places = if permanent >= REMAINING_VOTERS_MIN {
+            // A tie-breaker is never worse than an even number.
+            usize::from(others.is_multiple_of(2))
+        } else {
+            let connected = transient.iter().filter(|name| self.followers.contains(*name)).count();
+            connected.max(REMAINING_VOTERS_MIN.saturating_sub(others))
+        };
+
+        transient.sort_by_key(|name| (!self.followers.contains(name), !voters.contains_key(name)));
+        for name in transient.iter().skip(places) {
+            candidates.remove(name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each letter is a member. The capital ones are permanent, and nothing is known of `?`.
+    fn select(candidates: &str, voters: &str, down: &str) -> String {
+        let names = |letters: &str| letters.chars().map(|name| Arc::from(name.to_string())).collect::<Vec<Arc<str>>>();
+        let set = |letters: &str| names(letters).into_iter().map(|name| (name, 1)).collect::<VoterSet>();
+        let heard = names(&candidates.replace('?', "")).into_iter();
+        let roster = Roster {
+            followers: names(candidates).into_iter().filter(|name| !down.contains(&**name)).collect(),
+            is_transient: heard.map(|name| (Arc::clone(&name), name.chars().all(char::is_lowercase))).collect(),
+            ..Roster::default()
+        };
+
+        let mut selected = set(candidates);
+        roster.select_voters(&mut selected, &set(voters));
+        selected.keys().map(|name| &**name).collect()
+    }
+
+    #[test]
+    fn beside_three_permanent_members_a_transient_one_only_breaks_ties() {
+        assert_eq!(select("ABCxyz", "ABCxyz", ""), "ABC");
+        assert_eq!(select("ABCxyz", "ABC", "A"), "ABC");
+        assert_eq!(select("ABCDxyz", "ABCD", ""), "ABCDx");
+    }
+
+    #[test]
+    fn a_tie_breaker_is_replaced_only_if_it_is_down_and_another_is_connected() {
+        assert_eq!(select("ABCDxy", "ABCDy", ""), "ABCDy");
+        assert_eq!(select("ABCDxy", "ABCDy", "y"), "ABCDx");
+        assert_eq!(select("ABCDy", "ABCDy", "y"), "ABCDy");
+    }
+
+    #[test]
+    fn beside_fewer_the_connected_ones_vote_and_three_voters_remain() {
+        assert_eq!(select("Awxyz", "Awx", ""), "Awxyz");
+        assert_eq!(select("Awxyz", "Awxyz", "w"), "Axyz");
+        assert_eq!(select("Awxy", "Awxy", "wx"), "Awy");
+        assert_eq!(select("ABx", "ABx", "x"), "ABx");
+    }
+
+    #[test]
+    fn a_voter_that_was_never_heard_stays_but_displaces_nobody() {
+        assert_eq!(select("?ABxy", "?ABxy", "?"), "?ABxy");
+    }
+}
