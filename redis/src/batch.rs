@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use rumormill_cluster::front_end::{Direction, Job, JobContext, Reservation, Turn};
+use rumormill_cluster::front_end::{Direction, Job, JobContext, Recipient, Reservation, Turn};
 use rumormill_core::Member;
 use rumormill_core::storage::Heap;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -40,6 +40,7 @@ pub(super) enum ReadSize {
 pub(super) struct Batch {
     pub(super) requests: Requests,
     pub(super) session: Session,
+    pub(super) recipient: Recipient,
     /// What the replies wait for, if the primary's writes need a majority.
     pub(super) confirmation: Option<oneshot::Receiver<()>>,
     /// For a `WAIT` in that case: the sequence number that each other member has confirmed.
@@ -71,6 +72,7 @@ impl Batch {
         let batch = Self {
             requests: Requests::default(),
             session: Session::new(shared),
+            recipient: Recipient::Client,
             confirmation: None,
             confirmed_seqs: None,
             input: profile.reservation(&shared.pool, Direction::Input),
@@ -274,7 +276,7 @@ impl Job for Batch {
 
         // If the writes need a majority, the connection's outbox holds the replies until this confirmation arrives.
         let has_replies = !self.session.replies.bytes.is_empty();
-        self.confirmation = node.quorum.end_batch(has_replies, node.member);
+        self.confirmation = node.quorum.end_batch(has_replies.then_some(self.recipient), node.member);
         self.confirmed_seqs = if self.session.pause.is_some() { node.quorum.copies() } else { None };
 
         self.shrink_large_buffers();

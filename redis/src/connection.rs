@@ -9,7 +9,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use rumormill_cluster::front_end::{
-    Access, Count, Direction, Queue, Reservation, Stream, WAIT_TIMEOUT, access, deadline_after,
+    Access, Count, Direction, Queue, Recipient, Reservation, Stream, WAIT_TIMEOUT, access, deadline_after,
 };
 use rumormill_core::Receipt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -79,6 +79,7 @@ pub(super) async fn serve(
     let profile = Arc::new(Profile::new(addresses));
     let (mut batch, returns) = Batch::new(shared, &profile, stops.clone());
     batch.session.client.profile = Arc::clone(&profile);
+    batch.recipient = if forwarded.is_some() { Recipient::EntryNode } else { Recipient::Client };
     let stall_permits = forwarded.as_ref().map(|forwarded| forwarded.stall_permits);
     batch.session.client.entry_tokens = forwarded.and_then(|forwarded| forwarded.entry_tokens);
     let _registration = shared.clients.register(batch.session.client.id, &profile);

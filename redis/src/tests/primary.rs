@@ -11,6 +11,7 @@ use rumormill_cluster::front_end::{Count, Endpoint, STALLED_STREAMS_MAX};
 use rumormill_cluster::test_support::{
     Clock, Config, Edit, Key, Network, Op, OpError, PrimaryMode, Shutdown, Supervisor,
 };
+use rumormill_core::ServiceApi as _;
 use tokio::io::{BufReader, duplex};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -124,6 +125,25 @@ async fn clients_of_all_nodes_see_one_server() {
     one.connect().expect("GET lock => $-1").await;
 
     assert_eq!([&one, &two, &three].map(|node| node.count(Count::RedisForwarded)), [0, 1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_node_has_a_write_when_it_relays_the_reply() {
+    let (_network, [_one, followers @ ..]) = cluster().await;
+
+    // A quorum needs only one of the two followers.
+    for (at, entry) in followers.iter().enumerate() {
+        let mut client = entry.connect();
+        for write in 0..20 {
+            let name = format!("{at}/{write}");
+            client.expect(&format!("HSET {name} user ada => :1")).await;
+
+            // HTTP and the library use the entry node's own replica.
+            let key = rumormill_core::typed::Key::new(0, name.as_bytes()).into_owned();
+            let has_key = entry.supervisor.handle().read(move |member, now| member.keys(now).get(&key).is_some());
+            assert_eq!(has_key.await, Ok(true), "{name}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
