@@ -23,7 +23,7 @@ use super::connection::{self, CLIENT_TIMEOUT, Forwarded, LINGER_TIMEOUT, STALL_T
 use super::context::Shared;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// A client that has closed after this wait has given up. Before it, the client may merely have ended its input.
+/// A client that has closed after this wait for an election has given up. Otherwise it may merely have ended its input.
 const ABANDON_TIME: Duration = Duration::from_millis(100);
 /// A task lets the others run after it has copied this much.
 const YIELD_AFTER_BYTES: usize = 64 << 10;
@@ -50,6 +50,13 @@ enum Route {
     Forwarded(Stream, Option<Tokens>),
     Refused(&'static str),
     Stopping,
+}
+
+/// The result of [`Router::route`].
+struct Routing {
+    route: Route,
+    /// The time until the last primary was known. It excludes the wait for the verdict of a busy or distant primary.
+    election_wait: Duration,
 }
 
 /// See the [module](self).
@@ -86,10 +93,15 @@ impl Router {
         stops: watch::Receiver<bool>,
     ) -> io::Result<()> {
         let status = self.shared.handle.status();
-        let started = Instant::now();
-        let route = if status.role.is_on() { Box::pin(self.route()).await } else { Route::Here(stops) };
-        if matches!(route, Route::Here(_) | Route::Forwarded(..)) && started.elapsed() >= ABANDON_TIME {
-            // Its commands would otherwise run after those that it has sent elsewhere since.
+        let Routing { route, election_wait } = if status.role.is_on() {
+            Box::pin(self.route()).await
+        } else {
+            Routing { route: Route::Here(stops), election_wait: Duration::ZERO }
+        };
+
+        let may_have_moved = election_wait >= ABANDON_TIME && status.replica().members.len() > 1;
+        if may_have_moved && matches!(route, Route::Here(_) | Route::Forwarded(..)) {
+            // Its commands would otherwise run after those that it has sent to another node since.
             let Some(open) = unless_closed(client) else { return Ok(()) };
             client = open;
         }
@@ -110,17 +122,19 @@ impl Router {
     }
 
     /// Waits until a primary accepts the client. Nothing is read from the client meanwhile.
-    async fn route(&self) -> Route {
+    async fn route(&self) -> Routing {
         let handle = &self.shared.handle;
         let started = Instant::now();
         let mut process = handle.status().watch_process();
-        loop {
+        let mut election_wait;
+        let route = loop {
+            election_wait = started.elapsed();
             let ElectionStatus { primary, term_ended, is_resigning, .. } = self.election();
             if is_resigning || handle.status().has_stopped() {
-                return Route::Stopping;
+                break Route::Stopping;
             }
             if let Some(term_ended) = term_ended {
-                return Route::Here(term_ended);
+                break Route::Here(term_ended);
             }
 
             let deadline = match &primary {
@@ -139,14 +153,15 @@ impl Router {
             };
             let changed = process.wait_for(|now| now.election.primary != primary || now.election.is_resigning);
             tokio::select! {
-                route = attempts => return route,
-                is_running = async { changed.await.is_ok() } => if !is_running { return Route::Stopping },
+                route = attempts => break route,
+                is_running = async { changed.await.is_ok() } => if !is_running { break Route::Stopping },
                 () = sleep_until(deadline) => {
                     handle.counts().one(Count::RedisNoPrimary);
-                    return Route::Refused(NO_PRIMARY);
+                    break Route::Refused(NO_PRIMARY);
                 }
             }
-        }
+        };
+        Routing { route, election_wait }
     }
 
     /// Offers a client to the primary. Returns `None` if that member is unreachable or no longer the primary.

@@ -12,11 +12,11 @@ use rumormill_cluster::test_support::{
     Clock, Config, Edit, Key, Network, Op, OpError, PrimaryMode, Shutdown, Supervisor,
 };
 use rumormill_core::ServiceApi as _;
-use tokio::io::{BufReader, duplex};
+use tokio::io::{AsyncWriteExt as _, BufReader, duplex};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Client, SOCKET_BYTES, START_US, Server, core_options, encode, first_node, key_of, start_node};
+use super::{Client, Port, SOCKET_BYTES, START_US, Server, core_options, encode, first_node, key_of, start_node};
 use crate::context::{RedisConfig, Shared};
 use crate::forward::Router;
 use crate::sentinel;
@@ -144,6 +144,37 @@ async fn an_entry_node_has_a_write_when_it_relays_the_reply() {
             assert_eq!(has_key.await, Ok(true), "{name}");
         }
     }
+}
+
+/// Sends a command and closes the sending side, as `nc -N` does. Returns the reply.
+async fn ask_and_end_input(mut client: Client, command: &str) -> String {
+    client.send(command).await;
+    client.0.shutdown().await.unwrap();
+    client.reply().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_ends_its_input_is_served_by_a_distant_primary() {
+    let (network, [_one, two, _three]) = cluster().await;
+    network.set_latency(Duration::from_millis(150));
+
+    assert_eq!(ask_and_end_input(two.connect(), "INCR n\r\n").await, ":1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_ends_its_input_is_served_by_a_single_node_that_is_starting() {
+    let configure = |config: &mut Config| config.primary_mode = PrimaryMode::Majority;
+    let server = Server::start_in(&Network::default(), 1, RedisConfig::default(), 1 << 24, configure).await;
+    server.node.set_ready(false);
+
+    // The node elects itself only once it is ready.
+    let client = Client(BufReader::new(Port::open(server.node.handle().clone()).connect()));
+    let reply = tokio::spawn(ask_and_end_input(client, "INCR n\r\n"));
+    sleep(SECOND).await;
+    assert!(!reply.is_finished());
+    server.node.set_ready(true);
+
+    assert_eq!(reply.await.unwrap(), ":1");
 }
 
 #[tokio::test(start_paused = true)]
