@@ -16,7 +16,8 @@ use tracing::Span;
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 pub(crate) const NO_MAJORITY: &str = "this node reaches no Redis primary, so no majority of the voters can store a \
-                                      write; retry, use another node, or start a member that has --redis";
+                                      write; retry, use another node, start the members that are down, or run \
+                                      `rumormill-net ctl remove NAME` for those that are permanently gone";
 
 /// Why an operation failed. A failed write may still have been applied, unless [`Error::nothing_changed`] is true.
 #[derive(Clone, Debug)]
