@@ -177,11 +177,17 @@ pub(crate) struct ServiceOptions {
 
     /// File with the cluster's shared secret; alternatively, set RUMORMILL_SECRET. With several secrets, one per line,
     /// the first is used and all are accepted. SIGHUP reloads the file
-    #[arg(long, env = "RUMORMILL_SECRET_FILE", value_name = "FILE", conflicts_with = "key_file")]
+    #[arg(
+        long,
+        env = "RUMORMILL_SECRET_FILE",
+        hide_env_values = true,
+        value_name = "FILE",
+        conflicts_with = "key_file"
+    )]
     secret_file: Option<PathBuf>,
 
     /// File with this node's private key, instead of a shared secret. --peer then lists the other nodes
-    #[arg(long, env = "RUMORMILL_KEY_FILE", value_name = "FILE")]
+    #[arg(long, env = "RUMORMILL_KEY_FILE", hide_env_values = true, value_name = "FILE")]
     key_file: Option<PathBuf>,
 
     /// Public key of another node, for use with --key-file. `rumormill-net public-key` prints it
@@ -199,7 +205,7 @@ pub(crate) struct ServiceOptions {
     /// File with one role (metrics, read, write or admin) and token per line. Clients then need a token. Reloaded when
     /// it changes. With `off`, anyone who reaches --http has full access, as behind a proxy that authenticates
     /// [default: systemd's credential `tokens`, if there is one]
-    #[arg(long, env = "RUMORMILL_TOKENS_FILE", value_name = "FILE")]
+    #[arg(long, env = "RUMORMILL_TOKENS_FILE", hide_env_values = true, value_name = "FILE")]
     pub(crate) tokens_file: Option<PathBuf>,
 
     /// PEM certificate that enables HTTPS. Reloaded when it changes
@@ -207,7 +213,7 @@ pub(crate) struct ServiceOptions {
     tls_cert_file: Option<PathBuf>,
 
     /// PEM private key of that certificate
-    #[arg(long, env = "RUMORMILL_TLS_KEY_FILE", value_name = "FILE")]
+    #[arg(long, env = "RUMORMILL_TLS_KEY_FILE", hide_env_values = true, value_name = "FILE")]
     tls_key_file: Option<PathBuf>,
 
     /// Unix socket that accepts Maelstrom requests as JSON lines, like POST /lines

@@ -20,7 +20,8 @@ pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
         return Ok(path.to_owned());
     }
 
-    let rest = rest.map_err(|_| format!("{shown}: ~USER is not supported; use an absolute path"))?;
+    // This path is not quoted, because it may be a passphrase that was passed in place of its file.
+    let rest = rest.map_err(|_| "~USER is not supported at the start of a path; use an absolute path")?;
     let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
     let home = home.ok_or_else(|| format!("{shown}: HOME is not set; use an absolute path"))?;
     Ok(Path::new(&home).join(rest))
