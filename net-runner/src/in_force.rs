@@ -6,13 +6,6 @@ use rumormill_cluster::runner::http::in_force::InForce;
 
 use crate::config_file::ConfigFile;
 
-/// The default that an option's help states in words, because the parser does not apply it.
-fn stated_default(arg: &clap::Arg) -> Option<String> {
-    let help = arg.get_help()?.to_string();
-    let (_, default) = help.strip_suffix(']')?.rsplit_once("[default: ")?;
-    Some(default.into())
-}
-
 /// Lists all options.
 pub(crate) fn list(command: &Command, matches: &ArgMatches, file: &ConfigFile) -> Vec<InForce> {
     let option = |arg: &clap::Arg| {
@@ -30,7 +23,7 @@ pub(crate) fn list(command: &Command, matches: &ArgMatches, file: &ConfigFile) -
             "gossip_interval_ms" => matches.get_one::<u32>(id).map(u32::to_string),
             _ => raw.map(|values| values.join(",")),
         };
-        Some(InForce { name: name.into(), value, default: stated_default(arg), from })
+        Some(InForce { name: name.into(), value, from })
     };
     command.get_arguments().filter_map(option).collect()
 }

@@ -394,6 +394,7 @@ impl ServiceOptions {
         options.expand_home()?;
         options.resolve_tokens()?;
         options.resolve_data_dir()?;
+        options.show_default("feature-level", 2);
         options.show_default("redis-primary", self.redis.mode_name());
         options.show_default("redis-scripts", self.redis.runs_scripts());
         Ok(options)

@@ -10,8 +10,6 @@ pub struct InForce {
     /// The long flag name.
     pub name: String,
     pub value: Option<String>,
-    /// What the help states as the default, for an option that has no value unless it is set.
-    pub default: Option<String>,
     /// `default`, the flag, the variable, or `--config`.
     pub from: String,
 }
@@ -47,7 +45,7 @@ pub(super) fn current(options: &[InForce], config: &Config, limits: &Limits) -> 
         let is_changed = own.is_some() && option.value.is_some() && own != option.value;
         let from = if is_changed { "a configure request" } else { &option.from };
         // The seed is secret, because it would allow hash flooding.
-        let value = own.or_else(|| option.value.clone()).or_else(|| option.default.clone());
+        let value = own.or_else(|| option.value.clone());
         let value = value.filter(|_| option.name != "seed");
         json!({"name": option.name, "value": value, "from": from})
     };

@@ -173,10 +173,11 @@ fn effective_options_are_shown_with_their_origin() {
     assert_eq!(option("fanout"), is("4", "--fanout"));
     assert_eq!(option("max-values"), is("1048576", "default"));
     assert_eq!(option("strategy"), is("relay", "default"));
-    assert_eq!(option("max-memory"), is("1GiB", "default"));
     assert_eq!(option("gossip-interval-ms"), is("adaptive", "default"));
-    assert_eq!(option("forget-after"), is("never remove them", "default"));
-    assert_eq!(option("socket"), is("none", "default"));
+    assert_eq!(option("feature-level"), is("2", "default"));
+    for unset in ["max-memory", "forget-after", "tokens-file", "workload", "socket"] {
+        assert_eq!(option(unset), is("none", "default"), "{unset}");
+    }
 
     let line = r#"{"src":"c1","dest":"n1","body":{"type":"configure","msg_id":1,"fanout":7}}"#;
     node.answers(&[("POST", "/lines", line, 200, "configure_ok")]);
