@@ -214,19 +214,10 @@ impl Handle {
             return Err(OpError::Refetching);
         }
 
-        let is_empty = self.status().peers().is_empty;
-        // The peer manager clears that flag only after the node has caught up.
-        if !is_empty || self.has_caught_up() {
-            return Ok(());
+        match self.status().why_empty() {
+            Some(why) => Err(OpError::Joining(why.into())),
+            None => Ok(()),
         }
-
-        let why = match self.status().joined() {
-            Err(why) => self.status().reword(why),
-            Ok(()) if self.status().peers().awaits_second_member => AWAITS_SECOND_MEMBER.into(),
-            // The node has caught up meanwhile.
-            Ok(()) => return Ok(()),
-        };
-        Err(OpError::Joining(why.into()))
     }
 
     /// [`Handle::check_has_data`] for the library's reads.
@@ -237,10 +228,7 @@ impl Handle {
     /// Whether the node has the data of its cluster, as far as it fits. Unlike readiness, this also holds while the
     /// node is full or shutting down.
     pub fn has_caught_up(&self) -> bool {
-        let awaits_second_member = self.status().peers().awaits_second_member;
-        let is_refetching = self.status().replica().is_refetching;
-        let is_waiting = awaits_second_member || is_refetching || self.status().joining().is_some();
-        !is_waiting && self.status().replica().catch_up.has_data()
+        self.status().has_caught_up()
     }
 
     fn is_stopping(&self) -> bool {

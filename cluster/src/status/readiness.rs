@@ -122,6 +122,31 @@ impl Status {
         self.check_data()
     }
 
+    /// Whether the node has the data of its cluster, as far as it fits.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        // A join first sets the replica back, and then ends the peer manager's waits, so the replica is read last.
+        let awaits_second_member = self.peers().awaits_second_member;
+        let is_joining = self.joining().is_some();
+        let replica = self.replica();
+        !awaits_second_member && !is_joining && !replica.is_refetching && replica.catch_up.has_data()
+    }
+
+    /// What a node that has started without data still waits for. `None` once it may serve reads.
+    pub(crate) fn why_empty(&self) -> Option<String> {
+        // The peer manager clears this flag only after the node has caught up.
+        let is_empty = self.peers().is_empty;
+        if !is_empty || self.has_caught_up() {
+            return None;
+        }
+
+        // The state can change between these reads, so they only choose the text.
+        Some(match self.joined() {
+            Err(why) => self.reword(why),
+            Ok(()) if self.peers().awaits_second_member => AWAITS_SECOND_MEMBER.into(),
+            Ok(()) => NotReady::Behind.to_string(),
+        })
+    }
+
     pub(crate) fn check_data(&self) -> Result<(), NotReady> {
         let replica = self.replica();
         if replica.is_refetching { Err(NotReady::Behind) } else { replica.catch_up.check() }
@@ -242,4 +267,47 @@ pub(crate) fn describe_clock_skew(ahead_s: i64) -> String {
         "{} s {direction} those of most members, so the older of two writes to a key can win",
         ahead_s.unsigned_abs()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+    use std::thread;
+
+    use tokio::sync::watch;
+
+    use super::super::{PeerStatus, ProcessStatus, ReplicaStatus};
+    use super::*;
+
+    /// The join falls between two of the reader's reads at random, so it is repeated.
+    const JOINS: usize = 200;
+
+    #[test]
+    fn an_empty_node_serves_no_read_while_another_thread_joins_it_to_a_cluster() {
+        for _ in 0..JOINS {
+            let replica = watch::Sender::new(ReplicaStatus { catch_up: CatchUp::Done, ..ReplicaStatus::default() });
+            let alone = PeerStatus { is_empty: true, awaits_second_member: true, ..PeerStatus::default() };
+            let peers = watch::Sender::new(alone);
+            let status = Status::new("n1".into(), 0, &replica, &peers, &watch::Sender::new(ProcessStatus::default()));
+            let is_reading = AtomicBool::new(false);
+
+            thread::scope(|scope| {
+                scope.spawn(|| {
+                    while !is_reading.load(SeqCst) {
+                        thread::yield_now();
+                    }
+                    // The lock stops the reader at its next read of the peers, until both parts have changed.
+                    peers.send_modify(|peers| {
+                        replica.send_modify(|replica| replica.catch_up = CatchUp::Behind);
+                        peers.awaits_second_member = false;
+                    });
+                });
+
+                is_reading.store(true, SeqCst);
+                while status.peers().awaits_second_member {
+                    assert!(status.why_empty().is_some());
+                }
+            });
+        }
+    }
 }
