@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::handle::Handle;
 use crate::keyspace::Subscription;
 use crate::replica::Op;
+use crate::status::Status;
 use crate::supervisor::Supervisor;
 
 /// A counter that all members share. Concurrent additions are never lost or counted twice.
@@ -89,7 +90,8 @@ impl Counter {
         PendingWrite::submit(self.node.handle(), Op::CounterDelete { name: Arc::clone(&self.name) })
     }
 
-    /// Reports the current total, and then each new total.
+    /// Reports the current total, and then each new total. On a node that has started without data, it starts once the
+    /// node has [caught up](crate::Node::joined).
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -107,7 +109,8 @@ impl Counter {
     #[must_use]
     pub fn watch(&self) -> Watch<i64> {
         let handle = self.node.handle().clone();
-        Watch::new(Totals { changed: handle.index().watch_counter(&self.name), handle, reported: None })
+        let status = handle.status().clone();
+        Watch::new(Totals { changed: handle.index().watch_counter(&self.name), handle, status, reported: None })
     }
 }
 
@@ -119,12 +122,17 @@ impl Debug for Counter {
 
 struct Totals {
     handle: Handle,
+    status: Status,
     changed: Subscription<Notify>,
     reported: Option<i64>,
 }
 
 impl Source<i64> for Totals {
     async fn next(&mut self) -> Result<i64, Error> {
+        while self.status.why_empty().is_some() {
+            self.status.changed().await?;
+        }
+
         loop {
             let total = total(&self.handle, self.changed.name());
             if self.reported != Some(total) {

@@ -9,6 +9,7 @@ use super::{Cluster, Node, all_have, key, targets, until};
 use crate::protocol::ballot::PrimaryMode;
 use crate::replica::{Op, TEMPORARILY_UNAVAILABLE};
 use crate::supervisor::Shutdown;
+use crate::test_util::Network;
 
 const MINUTE: Duration = Duration::from_mins(1);
 
@@ -98,4 +99,16 @@ async fn an_operator_can_join_another_node_to_one_that_waits_for_a_second_member
     one.handle.connect(targets(&["n2"]).remove(0)).await.unwrap();
 
     until("there is a primary", async || one.counts.has_primary() && two.counts.has_primary()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_watch_of_a_counter_starts_with_the_total_of_the_cluster() {
+    let network = Network::new();
+    let [first] = network.start(["first"]).await;
+    first.counter("visits").add(7).await.unwrap();
+    network.set_latency(Duration::from_millis(20));
+
+    let second = network.builder("second").start().await.unwrap();
+
+    assert_eq!(second.counter("visits").watch().next().await.unwrap(), 7);
 }
