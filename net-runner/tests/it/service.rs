@@ -175,7 +175,7 @@ fn client_input_cannot_split_a_log_line() {
 
         kill(&node, Signal::TERM);
         let log = String::from_utf8(node.wait_with_output().unwrap().stderr).unwrap();
-        assert!(log.lines().any(|line| line.contains("no request") && line.contains("forged")), "{log}");
+        assert!(log.contains("line not answered") && !log.contains("forged"), "{log}");
         assert!(!log.contains(['\r', '\x1b', '\u{85}', '\u{2028}']), "{log:?}");
     }
 }
