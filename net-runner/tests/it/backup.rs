@@ -258,6 +258,20 @@ fn export_import_and_watches_wait_until_the_node_has_caught_up() {
 }
 
 #[test]
+fn deleting_by_prefix_fails_on_a_node_that_may_be_missing_keys() {
+    let folder = Folder::new("prefix-behind");
+    assert_eq!(Node::start("n1", &["--data-dir", &folder.at("")]).status("PUT", "/keys/a/1", "1"), 200);
+    let node = Node::start("n1", &["--data-dir", &folder.at(""), "--expect-members", "2"]);
+
+    let done = node.ctl_output(&["delete", "--prefix", "a/"]);
+
+    let error = String::from_utf8(done.stderr).unwrap();
+    assert_eq!(done.status.code(), Some(3), "{error}");
+    assert!(error.contains("1 keys were deleted, but others may remain"), "{error}");
+    assert_eq!(node.status("GET", "/keys/a/1", ""), 404);
+}
+
+#[test]
 fn a_full_node_that_is_draining_serves_exports_and_deletions() {
     let node = Node::start("n1", &["--max-keys", "4", "--drain-seconds", "600"]);
     let stored = (0..5).filter(|key| node.status("PUT", &format!("/keys/a/{key}"), "1") == 200).count();
