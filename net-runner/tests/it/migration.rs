@@ -161,7 +161,31 @@ fn a_source_that_disconnects_fails_the_import() {
     });
 
     let (code, text) = import(&target, &url, &[]);
-    assert!(code == 3 && text.contains("closed the connection. The copy stopped"), "{text}");
+    assert!(code == 3 && text.contains("closed the connection. Nothing was changed"), "{text}");
+}
+
+#[test]
+fn a_source_that_fails_or_changes_in_the_second_reading_leaves_no_keys() {
+    let target = Node::with_redis("n1", &[]);
+    // These are more keys than one request to the node takes.
+    let names: Vec<_> = (0..2_500).map(|at| format!("key{at}")).collect();
+
+    for last_page in [None, Some(page("0", &["new"]))] {
+        let first_page = page("5", &names.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut last_pages = [Some(page("0", &[])), last_page].into_iter();
+        let url = scripted(move |words| match words {
+            ["SCAN", "0", ..] => Some(first_page.clone()),
+            ["SCAN", ..] => last_pages.next()?,
+            ["TYPE" | "GET", _] => Some("+string".into()),
+            ["PTTL", _] => Some(":-1".into()),
+            _ => Some("-ERR no".into()),
+        });
+
+        let (code, text) = import(&target, &url, &[]);
+
+        target.resp().expect(&[("DBSIZE", ":0")]);
+        assert!(code == 3 && text.contains("Nothing was changed"), "{text}");
+    }
 }
 
 /// A source with one set of two pages. `member` returns the member of a page, given the number of pages served so far.
@@ -257,12 +281,12 @@ fn a_source_that_is_written_during_the_copy_fails_it_unless_that_is_accepted() {
 }
 
 #[test]
-fn a_source_that_counts_writes_fails_the_copy_before_it_starts_or_after_an_undone_change() {
+fn a_source_that_counts_writes_fails_the_copy_after_the_first_reading_or_after_an_undone_change() {
     let target = Node::with_redis("n1", &[]);
     // The counts are those before, between and after the readings. A save lowers the count.
     for (counts, code, part, copied) in [
-        ([5, 6, 6], 3, "Nothing was changed. Stop its writers", ":0"),
-        ([5, 5, 7], 3, "a key has changed", ":1"),
+        ([5, 6, 6], 3, "is being written", ":0"),
+        ([5, 5, 7], 3, "a key has changed", ":0"),
         ([5, 0, 0], 0, "ok: 1 keys", ":1"),
     ] {
         let mut counts = counts.into_iter();

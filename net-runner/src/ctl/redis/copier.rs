@@ -1,24 +1,24 @@
-//! Reads the keys of a database, and passes them to the target.
+//! Reads the keys of the source into a verified copy.
 //!
 //! A page of `SCAN` takes two pipelines: one for the types and sizes, and one for the values and TTLs. The sizes limit the
 //! replies that the source has to buffer. A collection that does not fit one line is then read page by page into a
-//! temporary file, and written only when it is complete.
+//! temporary file, and staged only when it is complete.
 //!
-//! The source is read twice in the same way. The first reading writes nothing, and the second is compared with it.
+//! The source is read twice in the same way. The first reading stages nothing, and the second is compared with it.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use rumormill_redis::{DATABASES, NAME_BYTES_MAX};
-use tokio::sync::mpsc;
 
 use super::connection::{Connection, Refusal, Reply, integer};
 use super::fingerprints::{Deadline, Fingerprints, Reading, checksum};
 use super::line::{Key, Kind, Line};
 use super::source::{Database, write_count};
-use super::target::{Batch, Target};
-use crate::ctl::batch::{BATCH_BYTES, BATCH_SIZE};
+use super::staged::Staged;
+use super::target::Target;
+use crate::ctl::batch::BATCH_BYTES;
 use crate::ctl::outcome::Outcome;
 use crate::ctl::spool::Spool;
 
@@ -54,7 +54,7 @@ pub(super) enum Check {
     /// A key that differs between the readings.
     Keys,
     /// Also the source's count of writes, which covers all databases. It reveals a change that was undone, and most
-    /// writers before anything is copied.
+    /// writers before the second reading.
     KeysAndWriteCount,
 }
 
@@ -105,8 +105,7 @@ impl From<Refusal> for Outcome {
 pub(super) struct Copier<'a> {
     connection: Connection,
     target: &'a Target<'a>,
-    batches: mpsc::Sender<Batch>,
-    batch: Batch,
+    staged: Staged,
     /// See [`Database::has_field_ttls`].
     has_field_ttls: bool,
     /// The number of keys of each kind that a node cannot store.
@@ -116,12 +115,11 @@ pub(super) struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    pub(super) fn new(connection: Connection, target: &'a Target<'a>, batches: mpsc::Sender<Batch>) -> Self {
+    pub(super) fn new(connection: Connection, target: &'a Target<'a>) -> Self {
         Self {
             connection,
             target,
-            batches,
-            batch: Batch::default(),
+            staged: Staged::new(),
             has_field_ttls: false,
             unsupported: BTreeMap::new(),
             reading: Reading::First,
@@ -129,45 +127,38 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Copies the databases, and then closes the channel. The target's report has all other errors.
+    /// Returns the copy of the databases. The target's report has the keys that cannot be copied.
     ///
     /// # Errors
-    /// The source has changed.
-    pub(super) async fn run(mut self, databases: &[Database], check: Check) -> Result<(), String> {
+    /// The source has failed or changed.
+    pub(super) async fn run(mut self, databases: &[Database], check: Check) -> Result<Staged, String> {
         let first_count = self.count_writes(check).await;
-        self.scan_databases(databases).await;
+        self.scan_databases(databases).await?;
 
         // A save lowers the count, so only an increase proves a write.
         let has_grown = |earlier: Option<u64>, later: Option<u64>| earlier.is_some() && later > earlier;
         let second_count = self.count_writes(check).await;
         if has_grown(first_count, second_count) {
-            return Err(format!(
-                "the source is being written, so a copy would mix its states. Nothing was changed. {STOP_WRITERS}"
-            ));
+            return Err(format!("the source is being written, so a copy would mix its states. {STOP_WRITERS}"));
         }
         self.warn_of_unsupported_keys();
 
         self.reading = Reading::Copy;
-        self.scan_databases(databases).await;
-        self.flush().await;
-        if check == Check::Nothing || self.target.has_failed() {
-            return Ok(());
+        self.scan_databases(databases).await?;
+        if check == Check::Nothing {
+            return Ok(self.staged);
         }
 
         let last_count = self.count_writes(check).await;
         let changed = self.fingerprints.find_change().map_err(|error| format!("cannot verify the copy: {error}"))?;
         let Some(changed) = changed.or_else(|| has_grown(second_count, last_count).then(|| "a key".into())) else {
-            return Ok(());
+            return Ok(self.staged);
         };
-        Err(format!(
-            "{changed} has changed during the copy, so the node has a state that the source never had, and may keep \
-             keys that the source has deleted. {STOP_WRITERS}"
-        ))
+        Err(format!("{changed} has changed while the source was read, so a copy would mix its states. {STOP_WRITERS}"))
     }
 
     async fn count_writes(&mut self, check: Check) -> Option<u64> {
-        // After a failure, the connection may have unread replies.
-        if check != Check::KeysAndWriteCount || self.target.has_failed() {
+        if check != Check::KeysAndWriteCount {
             return None;
         }
         write_count(&mut self.connection).await
@@ -190,19 +181,16 @@ impl<'a> Copier<'a> {
         }
     }
 
-    async fn scan_databases(&mut self, databases: &[Database]) {
+    async fn scan_databases(&mut self, databases: &[Database]) -> Result<(), String> {
         for database in databases {
-            if self.target.has_failed() {
-                return;
-            }
-
             let why = match self.scan_database(database).await {
                 Ok(Ok(())) => continue,
                 Ok(Err(refusal)) => refusal.to_string(),
                 Err(error) => error.to_string(),
             };
-            self.target.fail(format!("cannot read database {} of the source: {why}", database.number));
+            return Err(format!("cannot read database {} of the source: {why}", database.number));
         }
+        Ok(())
     }
 
     async fn scan_database(&mut self, database: &Database) -> io::Result<Result<(), Refusal>> {
@@ -212,22 +200,22 @@ impl<'a> Copier<'a> {
         self.has_field_ttls = database.has_field_ttls;
 
         let mut cursor = ZERO_CURSOR.to_vec();
-        while !self.target.has_failed() {
+        loop {
             let page = match self.scan(&[b"SCAN"], &cursor, PAGE_SIZE).await? {
                 Ok(page) => page,
                 Err(refusal) => return Ok(Err(refusal)),
             };
             self.copy_keys(database, page.strings).await?;
-            if self.reading == Reading::First {
-                self.target.report.borrow_mut().show(", reading them for comparison");
-            }
+            self.target.report.borrow_mut().show(match self.reading {
+                Reading::First => ", reading them for comparison",
+                Reading::Copy => ", reading them again",
+            });
 
             cursor = page.cursor;
             if cursor == ZERO_CURSOR {
-                break;
+                return Ok(Ok(()));
             }
         }
-        Ok(Ok(()))
     }
 
     /// Reads a page, with a smaller `count` if the reply is too large.
@@ -271,13 +259,7 @@ impl<'a> Copier<'a> {
         large.extend(self.copy_small(pipeline).await?);
 
         for (key, kind) in large {
-            if self.target.has_failed() {
-                break;
-            }
-            if let Err(error) = self.copy_large(&key, kind).await {
-                self.record(&key, Outcome::NotWritten(error.to_string()));
-                return Err(error);
-            }
+            self.copy_large(&key, kind).await?;
         }
         Ok(())
     }
@@ -361,7 +343,7 @@ impl<'a> Copier<'a> {
                         unchecked.push((key, line));
                     } else {
                         drop(strings);
-                        self.write(key, line).await;
+                        self.stage(&key, &line)?;
                     }
                 }
             }
@@ -370,33 +352,15 @@ impl<'a> Copier<'a> {
         // The replies about the TTLs of fields follow those of the whole pipeline.
         for (key, line) in unchecked {
             match refuse_field_ttls(self.connection.reply().await?) {
-                Ok(()) => self.write(key, line).await,
+                Ok(()) => self.stage(&key, &line)?,
                 Err(outcome) => self.record(&key, outcome),
             }
         }
         Ok(large)
     }
 
-    async fn write(&mut self, key: Key, line: Line) {
-        if self.reading == Reading::First {
-            return;
-        }
-
-        // Only one long line is in memory at a time, and the node's refusal of it affects no other key.
-        if line.json.len() > BATCH_BYTES {
-            let outcome = self.target.write_alone(line).await;
-            return self.record(&key, outcome);
-        }
-
-        self.batch.push(key, line);
-        if self.batch.weight >= BATCH_SIZE || self.batch.bytes > BATCH_BYTES {
-            self.flush().await;
-        }
-    }
-
-    async fn flush(&mut self) {
-        // The receiver outlives this sender.
-        let _ = self.batches.send(std::mem::take(&mut self.batch)).await;
+    fn stage(&mut self, key: &Key, line: &Line) -> io::Result<()> {
+        if self.reading == Reading::Copy { self.staged.push_line(key, line) } else { Ok(()) }
     }
 
     /// Copies a collection that takes several lines.
@@ -411,8 +375,7 @@ impl<'a> Copier<'a> {
 
         self.fingerprints.record(self.reading, key, pass.checksum, pass.deadline)?;
         if self.reading == Reading::Copy {
-            let outcome = self.target.write_parts(&pass.lines, pass.deadline.map(|deadline| deadline.earliest)).await;
-            self.record(key, outcome);
+            self.staged.push_parts(key, &pass.lines, pass.deadline.map(|deadline| deadline.earliest))?;
         }
         Ok(())
     }

@@ -61,7 +61,7 @@ impl Fingerprint {
 /// Which time the source is being read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reading {
-    /// Nothing is written.
+    /// Only the fingerprints are kept.
     First,
     Copy,
 }

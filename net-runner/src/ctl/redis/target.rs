@@ -1,7 +1,7 @@
 //! Writes the lines to the node.
 
 use std::cell::RefCell;
-use std::io::{BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader, Read};
 use std::time::{Duration, Instant};
 
 use futures_util::stream::{self, StreamExt as _};
@@ -10,12 +10,12 @@ use tokio::sync::mpsc;
 
 use super::line::{Key, Line};
 use super::report::Report;
-use crate::ctl::batch::BATCH_BYTES;
+use super::staged::{Contents, Staged};
+use crate::ctl::batch::{BATCH_BYTES, BATCH_SIZE};
 use crate::ctl::call::Node;
 use crate::ctl::failure::{Failure, FailureKind};
 use crate::ctl::outcome::{Outcome, import_outcomes};
 use crate::ctl::parts;
-use crate::ctl::spool::Spool;
 
 /// A node commits only a few lines of one request together, so its disk needs several requests to be busy.
 const REQUESTS_IN_FLIGHT: usize = 8;
@@ -24,15 +24,15 @@ const TTL_ERROR_MAX: Duration = Duration::from_secs(1);
 
 /// Keys that have one line each.
 #[derive(Default)]
-pub(super) struct Batch {
+struct Batch {
     keys: Vec<Key>,
     lines: Vec<Line>,
-    pub(super) weight: usize,
-    pub(super) bytes: usize,
+    weight: usize,
+    bytes: usize,
 }
 
 impl Batch {
-    pub(super) fn push(&mut self, key: Key, line: Line) {
+    fn push(&mut self, key: Key, line: Line) {
         self.weight += line.weight;
         self.bytes += line.json.len();
         self.keys.push(key);
@@ -51,16 +51,54 @@ impl Target<'_> {
     }
 
     /// Ends the copy.
-    pub(super) fn fail(&self, why: String) {
+    fn fail(&self, why: String) {
         self.report.borrow_mut().failure.get_or_insert(why);
     }
 
-    pub(super) fn has_failed(&self) -> bool {
+    fn has_failed(&self) -> bool {
         self.report.borrow().failure.is_some()
     }
 
+    /// Writes a copy. The report has the outcome.
+    pub(super) async fn write(&self, staged: &Staged) {
+        let (sender, batches) = mpsc::channel(1);
+        let (read, ()) = tokio::join!(self.dispatch(staged, sender), self.write_batches(batches));
+        if let Err(error) = read {
+            self.fail(format!("cannot read a temporary file: {error}"));
+        }
+    }
+
+    /// Writes the large keys, and passes the others on in batches.
+    async fn dispatch(&self, staged: &Staged, batches: mpsc::Sender<Batch>) -> io::Result<()> {
+        let mut keys = staged.reader();
+        let mut batch = Batch::default();
+        while !self.has_failed() {
+            let Some((key, contents)) = keys.next()? else { break };
+            match contents {
+                Contents::Parts { lines, deadline } => {
+                    let outcome = self.write_parts(lines, deadline).await;
+                    self.record(&key, outcome);
+                }
+                // Only one long line is in memory at a time, and the node's refusal of it affects no other key.
+                Contents::Line(line) if line.json.len() > BATCH_BYTES => {
+                    let outcome = self.write_alone(line).await;
+                    self.record(&key, outcome);
+                }
+                Contents::Line(line) => batch.push(key, line),
+            }
+
+            if batch.weight >= BATCH_SIZE || batch.bytes > BATCH_BYTES {
+                // The receiver outlives this sender.
+                let _ = batches.send(std::mem::take(&mut batch)).await;
+            }
+        }
+
+        let _ = batches.send(batch).await;
+        Ok(())
+    }
+
     /// Writes batches until the channel is closed.
-    pub(super) async fn write_batches(&self, mut batches: mpsc::Receiver<Batch>) {
+    async fn write_batches(&self, mut batches: mpsc::Receiver<Batch>) {
         let write = async |batch: Batch| match self.post(&batch.lines).await {
             Ok(outcomes) => {
                 for (key, outcome) in batch.keys.iter().zip(outcomes) {
@@ -74,7 +112,7 @@ impl Target<'_> {
     }
 
     /// Writes a line in a request of its own.
-    pub(super) async fn write_alone(&self, line: Line) -> Outcome {
+    async fn write_alone(&self, line: Line) -> Outcome {
         let is_long = line.json.len() > 2 * BATCH_BYTES;
         match self.post(&[line]).await {
             Ok(mut outcomes) => outcomes.remove(0),
@@ -90,14 +128,14 @@ impl Target<'_> {
         }
     }
 
-    /// Writes a collection. `spool` has the [`Line::json`] of one part per line.
-    pub(super) async fn write_parts(&self, spool: &Spool, deadline: Option<Instant>) -> Outcome {
+    /// Writes a collection. `parts` has the [`Line::json`] of one part per line.
+    async fn write_parts(&self, parts: impl Read, deadline: Option<Instant>) -> Outcome {
         let has_expired = || deadline.is_some_and(|deadline| deadline <= Instant::now());
         if has_expired() {
             return Outcome::Expired;
         }
 
-        let lines = BufReader::new(spool.reader(0)).split(b'\n').map(|json| {
+        let lines = BufReader::new(parts).split(b'\n').map(|json| {
             let json = json.map_err(|error| format!("cannot read a temporary file: {error}"))?;
             let mut body = Vec::new();
             Line { json, weight: 0, deadline }.write_to(&mut body, Instant::now());
