@@ -49,7 +49,7 @@ pub struct Expiry<S: Storage> {
     last_scan: Instant,
     /// The pause before a scan that waits for news of the members.
     rescan_ms: u64,
-    /// The time of the first scan, and the wall clock then.
+    /// The time of the first scan, and the earliest time of day that the wall clock has since implied for it.
     started: Option<(Instant, u64)>,
 }
 
@@ -108,9 +108,14 @@ impl<S: Product> Expiry<S> {
     fn apply_ages(&mut self, engine: &Engine<S>, now: Instant) -> bool {
         let replica = &engine.replica;
         let Some(wall_us) = replica.causality.clock.wall_us() else { return false };
-        let (started_at, started_us) = *self.started.get_or_insert((now, wall_us));
-        // This ignores a jump of the wall clock while the process runs.
-        let clock_us = started_us.saturating_add(now.as_micros().saturating_sub(started_at.as_micros()));
+        let (started_at, started_us) = self.started.unwrap_or((now, wall_us));
+        let elapsed_us = now.as_micros().saturating_sub(started_at.as_micros());
+
+        // A jump forward is ignored, because it would add to every age. A jump back moves the start too, or the writes
+        // after the jump would seem to precede this process, and to be as old as the jump is long.
+        let started_us = started_us.min(wall_us.saturating_sub(elapsed_us));
+        self.started = Some((started_at, started_us));
+        let clock_us = started_us.saturating_add(elapsed_us);
 
         let mut may_learn_more = false;
         let mut cached: Option<(RowId, Evidence)> = None;

@@ -103,6 +103,33 @@ fn a_slow_writer_does_not_shorten_the_measure_of_a_running_peer() {
     }
 }
 
+#[test]
+fn a_write_after_the_correction_of_a_fast_clock_keeps_its_whole_ttl() {
+    // The nodes of one machine share its clock, so the peers confirm the wrong time.
+    for count in [1, 3] {
+        let mut nodes = Nodes::new(count, Storage::Disk);
+        // This key makes each process scan for deadlines at its start.
+        nodes.execute(WRITER, Operation::Put { key: Value::Int(0), value: Value::Int(0), ttl_ms: Some(TTL_MS) });
+        nodes.run_for_ms(5_000);
+
+        for at in 0..count {
+            nodes.set_clock(at, Some(HOUR_US));
+            nodes.restart(at);
+        }
+        nodes.run_for_ms(5_000);
+        for at in 0..count {
+            nodes.set_clock(at, Some(0));
+        }
+
+        let deadline_us = nodes.write_with_ttl();
+        nodes.run_until(deadline_us - 1_000_000);
+        assert_eq!(nodes.copies(), count, "the key has expired early");
+
+        nodes.run_until(deadline_us + 5_000_000);
+        assert_eq!(nodes.copies(), 0);
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClockFault {
     None,
