@@ -77,12 +77,11 @@ impl<S: Storage> LwwMap<S> {
     /// The next visible slot after `after` that belongs to a counter, set or element. The caller may delete the entry
     /// in a slot once it has the next one. O(log keys) on the heap, O(keys) on fixed storage.
     pub(crate) fn next_named(&self, named: &Named<'_>, after: Option<u32>) -> Option<u32> {
-        // The keyspace hides spent parts.
+        // The keyspace hides spent parts. A counter can have thousands, so they are skipped before a key is decoded.
         let has_spent_parts = matches!(named, Named::Counter(_)) && !self.uses_keyspace();
-        let is_visible = |at| if has_spent_parts { !self.is_spent(at) } else { !self.is_hidden_in_keyspace(at) };
-        let matches = |at: &u32| {
-            self.slot(*at).is_some_and(|(key, value, _)| value.is_some() && named.matches(key)) && is_visible(*at)
-        };
+        let is_named = |at| self.slot(at).is_some_and(|(key, value, _)| value.is_some() && named.matches(key));
+        let is_spent = |at| has_spent_parts && self.is_spent(at);
+        let matches = |at: &u32| !self.is_hidden_in_keyspace(*at) && is_named(*at) && !is_spent(*at);
         let Some(NameIndex { links, tree }) = self.reserved.as_deref().map(|reserved| &reserved.names) else {
             return (after.map_or(0, |at| at + 1)..self.slots()).find(matches);
         };
