@@ -27,18 +27,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0x258b717e21d2e65f,
-    0x9e633445fa9b17ae,
-    0x38a080ad39899410,
-    0x93feae42685a6c58,
-    0x96710be2a75230ce,
-    0xf09c14413bc63906,
-    0xf33b5de92b16193a,
-    0x1aa3aa969a235da2,
-    0x47387b530ecb99d4,
-    0x1d2e065fe27d4c6f,
-    0x982f7e7f3453da07,
-    0x3e1ff58025f704e5,
+    0x63518a68f7758298,
+    0x375bcfeafb7ded55,
+    0xbde3aea83e11e7a3,
+    0xbe4767aa24bb04b0,
+    0xbfaf405402472230,
+    0x0d7c0888bbdf94ef,
+    0xf8e6f5aa8e52c50b,
+    0x234c740ec521f216,
+    0x4ef60563d112bffc,
+    0xa972861d9e5d3a35,
+    0x8ab4a1a7e22b480c,
+    0xbfd30c4fb0a49c2c,
 ];
 
 /// FNV-1a.

@@ -4,7 +4,7 @@
 use crate::config::Options;
 use crate::engine::Engine;
 use crate::replicated::{Product, Space};
-use crate::storage::{INCARNATIONS_COUNTED, Storage};
+use crate::storage::Storage;
 use crate::time::Instant;
 
 /// The space by which the map's tables exceed its capacities, if the node has the plain map and keeps tombstones.
@@ -14,16 +14,13 @@ pub(crate) fn kept_space<S: Storage>(options: &Options) -> Option<Space> {
 }
 
 impl<S: Product> Engine<S> {
-    /// Stops keeping tombstones if the sender of a compact message counts its starts, and so is probably a board. A
-    /// board that has lost its data would fetch them, fill its few slots, and never converge again.
-    #[inline]
-    pub(crate) fn adapt_to_board(&mut self, sender: &str) {
-        if self.replica.store.map.kept_space() == Space::default() {
-            return;
-        }
-
-        let incarnation = self.peer(sender).and_then(|peer| self.gossip.incarnation_of(peer));
-        if incarnation.is_some_and(|number| number <= INCARNATIONS_COUNTED) {
+    /// Called whenever the driver uses the compact format, which shows that the members may include boards. A board has
+    /// no space beyond its capacities, so further tombstones would fill its slots, and it would never converge again.
+    ///
+    /// This must not wait for a message of a board. After a start, the boards may sleep for long, or be out of range.
+    #[inline(always)]
+    pub(crate) fn adapt_to_boards(&mut self) {
+        if S::ADJUSTABLE && !self.uses_keyspace() {
             self.replica.store.map.stop_keeping_tombstones();
         }
     }

@@ -2,6 +2,7 @@
 
 mod defaults;
 mod deletions;
+mod gateways;
 pub(crate) mod layouts;
 mod parts;
 mod radio;

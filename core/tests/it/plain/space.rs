@@ -1,7 +1,6 @@
 //! While a member is down, tombstones have space of their own, which grows up to a limit.
 
-use rumormill_core::storage::Tiny;
-use rumormill_core::{Bound, Change, Now, OperationErrorKind};
+use rumormill_core::{Bound, OperationErrorKind};
 
 use super::*;
 
@@ -88,54 +87,6 @@ fn a_transaction_uses_the_space_too_and_the_error_names_its_limit() {
     let refused = nodes.ask(r#""type":"write","key":"new","value":1"#);
     let text = refused["text"].as_str().unwrap();
     assert!(text.contains("at most 256 keys") && text.contains("four times as many"), "{text}");
-}
-
-#[test]
-fn a_gateway_keeps_no_tombstones_that_would_fill_a_restarted_board() {
-    const IDS: [&str; 2] = ["board", "gate"];
-    const FRAME_BYTES: usize = 1_000;
-    let at = |ms: u64| Now { wall_us: Some(1_800_000_000_000_000 + 1_000 * ms), ..Now::monotonic_ms(ms) };
-    let start_board = |incarnation, now| {
-        Member::<Tiny>::join(Config { incarnation, ..Config::default() }, "board", IDS, now).unwrap()
-    };
-    let config = Config { incarnation: at(0).wall_us.unwrap(), ..Config::default() };
-    let gate_limits = Limits { keys: 4_096, ..limits(2) };
-    let mut gate = Member::<Heap>::join_with_limits(config, gate_limits, "gate", IDS, at(0)).unwrap();
-    let mut board = start_board(1, at(0));
-
-    let mut ms = 0;
-    let mut exchange = |gate: &mut Member<Heap>, board: &mut Member<Tiny>| {
-        for _ in 0..500 {
-            ms += 10;
-            let now = at(ms);
-            gate.handle_timeout(now);
-            board.handle_timeout(now);
-
-            let mut frame = Vec::new();
-            while gate.poll_compact(now, FRAME_BYTES, &mut frame).unwrap().is_some() {
-                board.handle_compact(now, "gate", &frame).unwrap();
-                frame.clear();
-            }
-            while board.poll_compact(now, FRAME_BYTES, &mut frame).unwrap().is_some() {
-                gate.handle_compact(now, "board", &frame).unwrap();
-                frame.clear();
-            }
-        }
-        at(ms)
-    };
-
-    // Over time, the gateway deletes twice as many keys as the board has slots.
-    let mut now = at(0);
-    for key in 0..2 * <Tiny as rumormill_core::storage::Storage>::LIMITS.keys as i64 {
-        gate.update(now, Change::Delete { key: Value::Int(key) }).unwrap();
-        now = exchange(&mut gate, &mut board);
-    }
-    gate.update(now, Change::Write { key: Value::Int(-1), value: Value::Int(1) }).unwrap();
-
-    let mut board = start_board(2, now);
-    exchange(&mut gate, &mut board);
-
-    assert!(board.is_settled() && board.store().map.get(Value::Int(-1)).is_some());
 }
 
 #[test]
