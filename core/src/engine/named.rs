@@ -7,7 +7,7 @@
 //!   last write is *spent*. The keyspace hides and frees such a pair, and the plain map deletes it
 //!   (`plain/engine/spent.rs`).
 //! - An offset would be wrong for a key that starts from 0 again. In the plain map, only a part whose key has a
-//!   generation gets one, because its writer never reuses that key. The parts of boards have none.
+//!   generation gets one, because its writer never reuses that key. The parts of boards and their gateways have none.
 
 use super::Engine;
 use crate::causality::RowRefused;
@@ -147,6 +147,11 @@ impl<S: Product> Engine<S> {
         let staged = first.and_then(|at| EntryCopy::of(self.replica.staged_write(at)?));
         if let Some(part) = staged.filter(|part| map.find(Value::Text(&part.key)).is_none()) {
             return Ok(part.key);
+        }
+
+        // Each generation leaves a tombstone, which needs space of its own while a member sleeps.
+        if !map.keeps_tombstones() {
+            return self.own_key(&named, NO_GENERATION);
         }
 
         // The key has the incarnation, because an epoch can outlast the process that counts the generations. If the

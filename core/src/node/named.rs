@@ -30,8 +30,9 @@ impl<S: Application> Member<S> {
     }
 
     /// Resets a counter. Additions that are concurrent with the reset survive alone. If the reset or such an addition
-    /// is made on fixed storage, or in a full store, the addition also restores what its node had added before. Returns
-    /// the dot of the last change, or `None` if there was nothing to delete.
+    /// is made on fixed storage or in a full store, the addition also restores what its node had added before. So does
+    /// that of a node with the plain map that [keeps no tombstones](crate::Options::keeps_tombstones), such as a
+    /// gateway. Returns the dot of the last change, or `None` if there was nothing to delete.
     ///
     /// # Errors
     /// As [`Member::update`]. The counter may be partly deleted.

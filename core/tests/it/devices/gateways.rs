@@ -107,3 +107,17 @@ fn a_gateway_that_has_not_heard_its_board_accepts_only_as_many_deletions_as_the_
     pair.run_for_5_s();
     pair.assert_new_key_reaches_board();
 }
+
+#[test]
+fn a_counter_that_a_gateway_resets_again_and_again_takes_one_slot_while_the_board_sleeps() {
+    let mut pair = Pair::new(KEYS);
+
+    for _ in 0..2 * KEYS {
+        pair.run_for_5_s();
+        pair.gate.add_to_counter(pair.now(), "today", 1).unwrap();
+        assert_eq!(pair.gate.counter("today"), Some(1));
+        pair.gate.delete_counter(pair.now(), "today").unwrap();
+    }
+
+    assert_eq!(pair.gate.store().map.room(), KEYS - 1);
+}
