@@ -174,7 +174,7 @@ fn check_in_period_us(settings: &Settings) -> Micros {
     (settings.nodes as Micros * SECOND / 5).max(SECOND)
 }
 
-/// The time thwith the keyspace add to every bound. The members agree again after a switch or a resync pass.
+/// The time that the keyspace adds to every bound. The members agree again after a resync pass.
 /// Then they purge, which may take a check-in that was already running and two more. Each can be followed by an inquiry,
 /// which asks one member after the other.
 fn keyspace_allowance_us(settings: &Settings) -> Micros {

@@ -1,5 +1,5 @@
-//! Checks that committed offsets are listed and advance, that offsets follow real time across clients, and that a poll starts at
-//! the requested offset.
+//! Checks that committed offsets are listed and advance, that offsets follow real time across clients, and that a
+//! poll starts at the requested offset.
 //!
 //! Maelstrom checks none of this, and the findings are only warnings.
 
