@@ -36,7 +36,7 @@ fn tokens(text: &str) -> impl Iterator<Item = Token> {
 }
 
 /// Whether a page starts with a tag, or a document starts on one of its lines. Messages may contain tags too, but
-/// never at the start of a line.
+/// never at the start of a line. Markdown may start with a tag too, and is recognized by its code fences.
 fn is_html(text: &str) -> bool {
     let starts_document = |line: &str| {
         let start = line.trim_start().as_bytes();
@@ -49,7 +49,8 @@ fn is_html(text: &str) -> bool {
         other => matches!(other, Token::StartTag(_)),
     };
 
-    let may_start_with_tag = text.trim_start().starts_with('<');
+    let is_markdown = text.lines().any(|line| line.trim_start().starts_with("```"));
+    let may_start_with_tag = text.trim_start().starts_with('<') && !is_markdown;
     text.lines().any(starts_document)
         || (may_start_with_tag && matches!(tokens(text).find(is_content), Some(Token::StartTag(_))))
 }

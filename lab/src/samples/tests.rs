@@ -71,6 +71,13 @@ fn saved_html_is_read_as_a_browser_shows_it() {
 }
 
 #[test]
+fn markdown_that_starts_with_a_tag_is_not_html() {
+    let page = "<h1>Echo</h1>\n\nInput\n```\n{\"echo\":\"<name>\"}\n```\nOutput\n```\n{\"echo\":\"&amp;\"}\n```\n";
+
+    assert_eq!(echoes(page.as_bytes()), ["<name>", "&amp;"]);
+}
+
+#[test]
 fn tags_in_the_messages_of_a_text_page_stay() {
     let page = "<!-- notes -->\nInput\n{\"echo\":\"<b>&amp;\"}\nOutput\n{\"echo\":\"<html>\"}\n</html>";
 
