@@ -28,6 +28,10 @@ struct Lockstep {
     pending: VecDeque<(Micros, Line)>,
     /// The processes that have exited or are stuck, by number.
     stopped: HashSet<u64>,
+    /// The processes that have exited, by number. Their input may never be written.
+    exited: HashSet<u64>,
+    /// The ends of the processes that exited while another had its turn, by number.
+    early_ends: HashMap<u64, Line>,
     /// The length of each process's input.
     input_bytes: HashMap<u64, u64>,
 }
@@ -56,7 +60,8 @@ impl Lockstep {
         }
 
         // The examination of a silent node depends on what it has read, and on what is left in its pipe.
-        for process in processes.children.iter_mut().flatten() {
+        for process in processes.children.iter_mut().flatten().filter(|process| !self.exited.contains(&process.number))
+        {
             process.stdin.wait_until_written(self.input_bytes.get(&process.number).copied().unwrap_or(0));
             process.stdin.poll();
         }
@@ -90,18 +95,36 @@ impl Lockstep {
         Ok(())
     }
 
+    fn next_line(&mut self, process: u64, lines: &Receiver<Line>) -> Option<Line> {
+        if let Some(end) = self.early_ends.remove(&process) {
+            return Some(end);
+        }
+
+        // The only other lines are the ends of processes that were killed, or have crashed at their start.
+        for line in lines {
+            if line.incarnation == process {
+                return Some(line);
+            }
+            if matches!(line.event, StdoutEvent::End) {
+                self.early_ends.insert(line.incarnation, line);
+            }
+        }
+        None
+    }
+
     fn await_output(&mut self, process: u64, lines: &Receiver<Line>) {
-        // The only other lines are the ends of killed processes.
-        let mut lines = lines.iter().filter(|line| line.incarnation == process);
         while !self.stopped.contains(&process) {
-            let Some(line) = lines.next() else { return };
+            let Some(line) = self.next_line(process, lines) else { return };
             match &line.event {
                 StdoutEvent::Line(text) if text == b"#handled" => return,
                 StdoutEvent::Line(text) if text == b"#stuck" => {
                     self.stopped.insert(process);
                     return;
                 }
-                StdoutEvent::End => _ = self.stopped.insert(process),
+                StdoutEvent::End => {
+                    self.stopped.insert(process);
+                    self.exited.insert(process);
+                }
                 StdoutEvent::Line(_) | StdoutEvent::Unterminated => {}
             }
 
