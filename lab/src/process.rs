@@ -87,8 +87,9 @@ impl Program {
 pub(crate) struct Output<'a> {
     /// The user's working directory, as an absolute path.
     pub origin: &'a Path,
-    /// An existing folder, as an absolute path, in which the nodes get a working directory and a temporary one.
-    pub results: &'a Path,
+    /// An existing folder, as an absolute path, in which the nodes get their own working directory. Without one, they
+    /// start in `origin`.
+    pub work_parent: Option<&'a Path>,
     /// An existing folder for the nodes' stderr: `n0.log`, `n1.log`, …
     pub logs: &'a Path,
     /// The parent of the nodes' data directories, if nodes have disks.
@@ -164,7 +165,7 @@ struct Processes<'a, 'b> {
     to_lab: SyncSender<Line>,
     next_number: u64,
     clocks: Option<Clocks>,
-    folders: Folders,
+    folders: Option<Folders>,
     /// Messages that are buffered until the clients start, because logged times are relative to that moment.
     early: Vec<(Micros, String)>,
     /// When the clients started.
@@ -200,7 +201,7 @@ fn run_with<'a, 'b>(
         Some(_) | None => None,
     };
     let mut processes = Processes {
-        folders: Folders::create(output.origin, output.results)?,
+        folders: output.work_parent.map(|parent| Folders::create(output.origin, parent)).transpose()?,
         program,
         output,
         children: (0..nodes).map(|_| None).collect(),
@@ -407,7 +408,7 @@ impl Processes<'_, '_> {
 
         let program = self.program.of(node);
         let mut command = Command::new(self.output.origin.join(&program.path));
-        self.folders.configure(&mut command);
+        command.current_dir(self.output.origin);
         let data = self.data_dir(node);
         match &data {
             Some(data) => {
@@ -423,9 +424,16 @@ impl Processes<'_, '_> {
         }
 
         let folder = data.unwrap_or_default();
+        let args = program.args.iter().map(|arg| with_folder(arg, &folder));
+        if let Some(folders) = &self.folders {
+            folders.configure(&mut command);
+            command.args(args.map(|arg| folders.resolve(arg)));
+        } else {
+            command.args(args);
+        }
+
         let (stdin, reader) = Stdin::open()?;
         let mut child = command
-            .args(program.args.iter().map(|arg| self.folders.resolve(with_folder(arg, &folder))))
             // A separate process group keeps Ctrl-C from the nodes, and lets the lab kill their child processes.
             .process_group(0)
             .stdin(reader)

@@ -1,7 +1,7 @@
 //! The program that `test` runs: the `--bin` program or the built-in node.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::executable::find;
 use super::node_options;
@@ -25,6 +25,10 @@ pub(super) struct Candidate {
     pub(super) falls_silent: bool,
     /// The program's description in a recording.
     pub(super) recorded: recording::Program,
+    /// The user's working directory.
+    pub(super) origin: PathBuf,
+    /// Whether each run gets its own working directory and `TMPDIR`, as overlapping runs must.
+    pub(super) has_own_folders: bool,
 }
 
 /// The options of `test` that select the program.
@@ -80,8 +84,10 @@ pub(super) fn select(options: &Selection<'_>, mut settings: Settings) -> Result<
         args: options.args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect(),
     };
 
+    let origin =
+        super::host::current_dir().map_err(|error| format!("the working directory cannot be read: {error}"))?;
     let falls_silent = options.bin.is_none() || options.interval.is_some();
-    Ok((Candidate { name, program, tuning, falls_silent, recorded }, settings))
+    Ok((Candidate { name, program, tuning, falls_silent, recorded, origin, has_own_folders: false }, settings))
 }
 
 /// Returns the name and the program of the node that is built into this executable.

@@ -18,6 +18,7 @@ use clap::Args;
 
 use super::candidate::{Candidate, Selection, select};
 use super::output::{print, rows, width};
+use super::overlap::{self, Plan};
 use super::test::{self, Tested};
 use super::{End, fresh_seed, interrupt, parse, this_command_with};
 use crate::bench::Bench;
@@ -131,17 +132,34 @@ fn run_part(
 
     let bin = options.bin.as_deref();
     let selection = Selection { run: &test.run, bin, bin_for: &[], interval: None, args: &options.args };
-    let (candidate, mut settings) = select(&selection, test.run.settings()?)?;
+    let (mut candidate, mut settings) = select(&selection, test.run.settings()?)?;
     settings.seed = seed;
     screen.print(&format!("Challenge {}, seed {seed}: {}\n", part.id(), part.options()))?;
+
+    // Heavier runs would slow each other down.
+    let mut overlaps = part.is_partitioned && part.is_small() && !options.log_stderr;
 
     // Under a partition, a missing handler looks like a node that waits for its peers. A large challenge has already
     // had a run without faults.
     let needs_trial = part.is_partitioned && part.is_small() && bin.is_some();
-    if needs_trial && let Some(failed) = test::trial(&test, &settings, &candidate, stop)? {
+    let mut failed = None;
+    if needs_trial && overlaps {
+        match overlap::plan(&test, &settings, &candidate, stop)? {
+            Plan::Overlap => {}
+            Plan::TakeTurns(reason) => {
+                overlaps = false;
+                screen.print(&format!("The runs take turns, because {}.\n", printable(&reason)))?;
+            }
+            Plan::Failed(tested) => failed = Some(*tested),
+        }
+    } else if needs_trial {
+        failed = test::trial(&test, &settings, &candidate, stop)?;
+    }
+    if let Some(failed) = failed {
         test::save(&failed, &test.run, Some(part))?;
         return screen.report(part, NO_FAULTS.name, &failed);
     }
+    candidate.has_own_folders = overlaps && bin.is_some();
 
     // As in Maelstrom, nodes need not go quiet, and have a fixed time to converge.
     settings.falls_silent = false;
@@ -149,8 +167,7 @@ fn run_part(
     let runner = Runner { part, test, settings, candidate, stop };
 
     let schedules = if part.is_partitioned { &PARTITIONS[..] } else { &[NO_FAULTS] };
-    // Heavier runs would slow each other down.
-    let batch_size = if part.is_small() && !options.log_stderr { schedules.len() } else { 1 };
+    let batch_size = if overlaps { schedules.len() } else { 1 };
     runner.run_batches(schedules, batch_size, screen)
 }
 
@@ -200,7 +217,7 @@ impl Runner<'_> {
         for (mut tested, schedule) in runs.into_iter().zip(batch) {
             let has_other_failed = end != End::Valid || was_aborted(schedule);
             if has_other_failed {
-                discard(tested);
+                tested.discard();
                 continue;
             }
 
@@ -259,12 +276,6 @@ impl Runner<'_> {
             && self.part.failure(&report).is_some()
             && self.part.can_blame_machine(&report)
     }
-}
-
-/// Deletes the results of a run to which nothing refers.
-fn discard(tested: Tested) {
-    // A folder that remains is harmless.
-    let _ = std::fs::remove_dir_all(tested.folder);
 }
 
 /// A warning, or a finding that does not fail the challenge.

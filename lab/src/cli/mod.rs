@@ -17,6 +17,7 @@ mod maelstrom;
 mod new;
 mod options;
 mod output;
+mod overlap;
 mod replay;
 mod shrink;
 mod sim;

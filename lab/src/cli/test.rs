@@ -28,7 +28,7 @@ use crate::recording::{self, Event, Request};
 use crate::report::{self, CHALLENGES, Challenge, Report, Run};
 use crate::settings::{FaultPlan, MAELSTROM_RECOVERY_US, Planned, Settings};
 use crate::shrink::{Case, Failure};
-use crate::trace::Trace;
+use crate::trace::{Trace, Violation};
 
 /// Steps of the progress bar.
 const PROGRESS_STEPS: u64 = 1_000;
@@ -217,6 +217,17 @@ impl Tested {
         report.is_built_in = program.bin.is_none() && program.bin_for.is_empty();
         report
     }
+
+    /// Whether a process has exited before the clients could start.
+    pub(super) fn has_exited_at_start(&self) -> bool {
+        self.history.ops.is_empty() && self.trace.complaints.iter().any(|complaint| complaint.what == Violation::Exit)
+    }
+
+    /// Deletes the results of a run to which nothing refers.
+    pub(super) fn discard(self) {
+        // A folder that remains is harmless.
+        let _ = fs::remove_dir_all(self.folder);
+    }
 }
 
 /// Runs a program in a new results folder, and judges the run. `stop` counts the user's interrupts.
@@ -318,13 +329,14 @@ pub(super) fn log(folder: &Path, node: usize) -> PathBuf {
 pub(super) fn run_with_progress(
     folder: &Path,
     bench: Bench,
-    Candidate { name, program, .. }: &Candidate,
+    candidate: &Candidate,
     show_stderr: bool,
     messages: Option<&mut BufWriter<File>>,
     go: &dyn Fn() -> Go,
 ) -> Result<(Settings, History, Trace), String> {
+    let name = &candidate.name;
     let bar = progress_bar(name);
-    let done = run_in(folder, bench, program, show_stderr, messages, &mut |progress| {
+    let done = run_in(folder, bench, candidate, show_stderr, messages, &mut |progress| {
         show_progress(&bar, progress);
         go()
     });
@@ -344,12 +356,12 @@ pub(super) fn run_with_progress(
 fn run_in(
     folder: &Path,
     bench: Bench,
-    program: &Program,
+    candidate: &Candidate,
     show_stderr: bool,
     messages: Option<&mut BufWriter<File>>,
     progress: &mut dyn FnMut(&Progress) -> Go,
 ) -> io::Result<(Settings, History, Trace)> {
-    // Absolute paths, because the processes have another working directory.
+    // Absolute paths, because the processes may have another working directory.
     let results = fs::canonicalize(folder)?;
     let logs = results.join(LOGS);
     fs::create_dir_all(&logs)?;
@@ -359,10 +371,10 @@ fn run_in(
     let messages = messages.map(|messages| messages as &mut dyn io::Write);
     let faketime = process::faketime();
     let faketime = faketime.as_deref();
-    let origin = host::current_dir()?;
-    let mut output =
-        Output { origin: &origin, results: &results, logs: &logs, data, faketime, show_stderr, messages, progress };
-    host::run_processes(bench, program, &mut output)
+    let origin = &candidate.origin;
+    let work_parent = candidate.has_own_folders.then_some(&*results);
+    let mut output = Output { origin, work_parent, logs: &logs, data, faketime, show_stderr, messages, progress };
+    host::run_processes(bench, &candidate.program, &mut output)
 }
 
 /// With `--shrink`, searches for the fewest events that reproduce the failure.
@@ -378,6 +390,14 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
         (Bench::repeating(settings, requests), Program { others: others.collect(), ..program.clone() })
     };
 
+    // The tries overlap, so each gets its own folders, unless the nodes do not start there.
+    let isolated = Candidate { has_own_folders: true, ..tested.candidate.clone() };
+    let mut has_own_folders = true;
+    if let Some(failed) = trial(options, &tested.settings, &isolated, stop)? {
+        has_own_folders = !failed.has_exited_at_start();
+        failed.discard();
+    }
+
     let tries = tested.folder.join("tries");
     let fails = |case: &Case, number: usize| {
         if stop.load(Ordering::Relaxed) > 0 {
@@ -388,7 +408,8 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
         let failed = |error: io::Error| format!("{}: {error}", folder.display());
         fs::create_dir_all(&folder).map_err(failed)?;
         let (bench, program) = make(case);
-        let done = run_in(&folder, bench, &program, false, None, &mut |_| Go::On);
+        let candidate = Candidate { program, has_own_folders, ..tested.candidate.clone() };
+        let done = run_in(&folder, bench, &candidate, false, None, &mut |_| Go::On);
         let (settings, history, trace) = done.map_err(failed)?;
         fs::remove_dir_all(&folder).map_err(failed)?;
         Ok(failure.is_in(&judge::judge(&settings, &history, &trace)))

@@ -1,4 +1,5 @@
-//! Gives the nodes of a run their own working directory and `TMPDIR`, so that overlapping runs share no file.
+//! Gives the nodes of a run their own working directory and `TMPDIR`, so that overlapping runs share no file. A run
+//! that is alone needs neither.
 //!
 //! The working directory starts with a link to each entry of the user's. Relative paths therefore still work, in
 //! arguments such as `node.py`, in wrapper scripts and in Java's class path.
@@ -10,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-use super::backup::remove;
+use tempfile::TempDir;
 
 /// The most entries that the user's directory may have.
 const MAX_LINKS: usize = 50_000;
@@ -20,14 +21,14 @@ const MAX_LINKS: usize = 50_000;
 pub(super) struct Folders {
     origin: PathBuf,
     work: PathBuf,
-    temporary: PathBuf,
+    /// Not in the results, because runtimes create sockets here, whose paths are limited to about 100 bytes.
+    temporary: TempDir,
     /// The names of the links in `work`.
     linked: BTreeSet<OsString>,
 }
 
 impl Folders {
-    /// Creates the folders in `results`, in place of those of an earlier run. `origin` is the user's working directory.
-    /// Both paths are absolute.
+    /// Creates the working directory in `results`. `origin` is the user's. Both paths are absolute.
     pub(super) fn create(origin: &Path, results: &Path) -> io::Result<Self> {
         // A directory that cannot be listed gets no links.
         let entries = fs::read_dir(origin).into_iter().flatten().flatten();
@@ -39,11 +40,8 @@ impl Folders {
         }
 
         let work = results.join("work");
-        let temporary = results.join("tmp");
-        for folder in [&work, &temporary] {
-            remove(folder)?;
-            fs::create_dir(folder)?;
-        }
+        fs::create_dir(&work)?;
+        let temporary = TempDir::with_prefix("lab")?;
 
         let mut linked = BTreeSet::new();
         for name in names.into_iter().filter(|name| !is_named_after_a_node(name)) {
@@ -57,7 +55,7 @@ impl Folders {
     }
 
     pub(super) fn configure(&self, command: &mut Command) {
-        command.current_dir(&self.work).env("PWD", &self.work).env("TMPDIR", &self.temporary);
+        command.current_dir(&self.work).env("PWD", &self.work).env("TMPDIR", self.temporary.path());
     }
 
     /// Makes an argument absolute if it names a file of the user that no link leads to, such as `../node.py`.
@@ -83,6 +81,5 @@ impl Drop for Folders {
             let _ = fs::remove_file(link);
         }
         let _ = fs::remove_dir(&self.work);
-        let _ = fs::remove_dir_all(&self.temporary);
     }
 }

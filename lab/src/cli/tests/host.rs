@@ -25,6 +25,11 @@ pub(super) fn current_dir() -> io::Result<PathBuf> {
     Ok(super::tests::path(""))
 }
 
+/// None, because the files of other tests would make runs take turns.
+pub(super) fn temporary_folders() -> Vec<PathBuf> {
+    Vec::new()
+}
+
 pub(super) fn stdout() -> impl Write {
     Captured
 }

@@ -248,7 +248,30 @@ fn a_failure_stays_whatever_files_have_changed() {
 }
 
 #[test]
-fn relative_paths_reach_the_users_files_and_new_files_stay_in_the_results() {
+fn runs_take_turns_if_the_nodes_keep_their_state_in_an_existing_folder() {
+    fs::create_dir(path("data")).unwrap();
+    // The ids repeat in the first of the three runs, which keeps the test short.
+    let source = node_with_a_file("'data'", "f'{me}-{count % 200}'");
+
+    let output = run("shared", "challenge 2", &source);
+
+    assert_contains(&output, &["The runs take turns, because they would share data/n", "issued twice"]);
+}
+
+#[test]
+fn logs_and_old_files_of_nodes_let_the_runs_overlap() {
+    fs::create_dir(path("data")).unwrap();
+    fs::write(path("data/n0.count"), "old").unwrap();
+    let logs = "open(f'data/{me}.log', 'w').close()\n        init, peers =";
+
+    let output = run("logs", "challenge 3c", &FLOOD.replace("init, peers =", logs));
+
+    assert!(path("data/n0.log").exists());
+    assert!(output.contains("values never reached") && !output.contains("take turns"), "{output}");
+}
+
+#[test]
+fn overlapping_runs_reach_the_users_files_and_keep_new_ones_in_the_results() {
     fs::create_dir(path("settings")).unwrap();
     fs::write(path("settings/greeting"), "hello").unwrap();
     fs::write(path("lockstep.py"), source_of("lockstep.py")).unwrap();
@@ -259,12 +282,55 @@ fn relative_paths_reach_the_users_files_and_new_files_stay_in_the_results() {
     let through_parent = format!("../{}/node.py", path("").file_name().unwrap().display());
 
     for script in ["node.py", "./node.py", "n1.py", &through_parent] {
-        let options = "--node-count 1 --time-limit 0.1 --write-share 1 --seed 0 --results @relative";
-        let (status, output) = lab(&format!("test {options} --bin @python3 -- -IS lockstep.py {script}"));
+        let (_, output) =
+            lab(&format!("challenge 3c --seed 0 --results @relative --bin @python3 -- -IS lockstep.py {script}"));
 
-        assert_eq!(status, ExitCode::SUCCESS, "{script}: {output}");
+        assert!(output.contains("values never reached"), "{script}: {output}");
         let left: Vec<_> = fs::read_dir(path("relative/latest/work")).unwrap().flatten().collect();
         assert!(left.len() == 1 && result_file("relative", "work/copy") == "hello", "{left:?}");
     }
     assert!(!path("copy").exists() && path("settings/greeting").exists());
+}
+
+/// [`FLOOD`], which first opens a file through the parent of the user's directory.
+fn flood_that_needs_the_parent() -> String {
+    format!("open('../{}/node.py').close(){FLOOD}", path("").file_name().unwrap().display())
+}
+
+#[test]
+fn a_run_that_is_alone_starts_in_the_users_directory() {
+    let output = run("alone", "test --node-count 1 --time-limit 0.1 --write-share 1", &flood_that_needs_the_parent());
+
+    assert!(output.starts_with("VALID"), "{output}");
+}
+
+#[test]
+fn runs_take_turns_if_the_nodes_start_only_in_the_users_directory() {
+    let output = run("parent", "challenge 3c", &flood_that_needs_the_parent());
+
+    assert_contains(&output, &["take turns, because the nodes start only in this directory", "values never reached"]);
+}
+
+#[test]
+fn a_crash_at_the_start_that_does_not_repeat_still_fails() {
+    let crashes_once = format!(
+        "import os\ntry: os.mkdir('{}')\nexcept FileExistsError: pass\nelse: raise KeyError('once'){FLOOD}",
+        path("crashed").display()
+    );
+
+    let output = run("once", "challenge 3c", &crashes_once);
+
+    assert_contains(&output, &["KeyError: 'once'", "3c: not passed"]);
+    assert!(!output.contains("take turns"), "{output}");
+}
+
+#[test]
+fn overlapping_runs_can_create_sockets_however_deep_the_results_are() {
+    let binds = "import os, socket\nsocket.socket(socket.AF_UNIX).bind(f'{os.environ[\"TMPDIR\"]}/{os.getpid()}')";
+    // The path of a socket has at most 108 bytes.
+    let results = "x".repeat(108);
+
+    let output = run(&results, "challenge 3c", &format!("{binds}{FLOOD}"));
+
+    assert!(output.contains("values never reached") && !output.contains("take turns"), "{output}");
 }
