@@ -106,7 +106,7 @@ fn obstacle(name: &str, status: &Status, voters: &Voters, ballots: &Ballots, has
     let peer = status.peers().peers.get(name).cloned();
     // A library member votes even if its application is not ready. So does a node that drains together with this one.
     let must_be_ready = ballot.endpoint.is_some() && status.process().phase == Phase::Serving;
-    let is_spare = standing.is_transient && !voters.names().any(|voter| **voter == *name);
+    let is_spare = standing.is_transient == Some(true) && !voters.names().any(|voter| **voter == *name);
     let leaves_first = ballot.leave == Some(Leave::Approved) || (ballot.leave.is_some() && name < &*status.name);
 
     if leaves_first {

@@ -24,7 +24,7 @@ pub(crate) struct Roster {
     pub(crate) departed: Names,
     /// The connected members that follow the claim, including this node.
     pub(crate) followers: BTreeSet<Arc<str>>,
-    /// For each member that this process has heard: whether it is transient.
+    /// Whether a member is transient, if it has told this process.
     pub(crate) is_transient: BTreeMap<Arc<str>, bool>,
     pub(crate) full_disks: FullDisks,
 }
@@ -32,29 +32,39 @@ pub(crate) struct Roster {
 impl Roster {
     /// Removes the members that should not vote from `candidates`. `voters` are the present ones.
     pub(super) fn select_voters(&self, candidates: &mut VoterSet, voters: &VoterSet) {
+        let (mut spares, places) = self.spares(candidates);
+        spares.sort_by_key(|name| (!self.followers.contains(name), !voters.contains_key(name)));
+        for name in spares.iter().skip(places) {
+            candidates.remove(name);
+        }
+
+        // This comes last, or the restart of one of three permanent members would make all transient ones vote.
         if candidates.keys().filter(|name| !self.departed.contains(*name)).count() >= REMAINING_VOTERS_MIN {
             candidates.retain(|name, _| !self.departed.contains(name));
         }
+    }
 
+    /// The candidates that need not vote, and how many of them do. Transient voters that vanish together, or pile up in
+    /// rollouts, would take the majority with them.
+    fn spares(&self, candidates: &VoterSet) -> (Vec<Arc<str>>, usize) {
         let is_transient = |name: &Arc<str>| self.is_transient.get(name).copied();
         let permanent = candidates.keys().filter(|name| is_transient(name) == Some(false)).count();
-        let mut transient: Vec<_> =
-            candidates.keys().filter(|name| is_transient(name) == Some(true)).cloned().collect();
-        let others = candidates.len() - transient.len();
+        let has_enough = permanent >= REMAINING_VOTERS_MIN;
 
-        // Transient voters that vanish together, or pile up in rollouts, would take the majority with them.
-        let places = if permanent >= REMAINING_VOTERS_MIN {
-            // A tie-breaker is never worse than an even number.
-            usize::from(others.is_multiple_of(2))
-        } else {
-            let connected = transient.iter().filter(|name| self.followers.contains(*name)).count();
-            connected.max(REMAINING_VOTERS_MIN.saturating_sub(others))
+        let is_spare = |name: &&Arc<str>| {
+            if self.followers.contains(*name) {
+                has_enough && is_transient(name) == Some(true)
+            } else {
+                // A transient member may have stopped before it could tell this process.
+                is_transient(name) != Some(false)
+            }
         };
+        let spares: Vec<_> = candidates.keys().filter(is_spare).cloned().collect();
 
-        transient.sort_by_key(|name| (!self.followers.contains(name), !voters.contains_key(name)));
-        for name in transient.iter().skip(places) {
-            candidates.remove(name);
-        }
+        // A tie-breaker is never worse than an even number.
+        let others = candidates.len() - spares.len();
+        let wanted = if has_enough { others | 1 } else { others.max(REMAINING_VOTERS_MIN) };
+        (spares, wanted - others)
     }
 }
 
@@ -62,14 +72,19 @@ impl Roster {
 mod tests {
     use super::*;
 
-    /// Each letter is a member. The capital ones are permanent, and nothing is known of `?`.
     fn select(candidates: &str, voters: &str, down: &str) -> String {
+        select_after_departure(candidates, voters, down, "")
+    }
+
+    /// Each letter is a member. The capital ones are permanent, and nothing is known of `?`.
+    fn select_after_departure(candidates: &str, voters: &str, down: &str, departed: &str) -> String {
         let names = |letters: &str| letters.chars().map(|name| Arc::from(name.to_string())).collect::<Vec<Arc<str>>>();
         let set = |letters: &str| names(letters).into_iter().map(|name| (name, 1)).collect::<VoterSet>();
         let heard = names(&candidates.replace('?', "")).into_iter();
         let roster = Roster {
             followers: names(candidates).into_iter().filter(|name| !down.contains(&**name)).collect(),
             is_transient: heard.map(|name| (Arc::clone(&name), name.chars().all(char::is_lowercase))).collect(),
+            departed: Arc::new(names(departed).into_iter().collect()),
             ..Roster::default()
         };
 
@@ -101,7 +116,15 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_was_never_heard_stays_but_displaces_nobody() {
-        assert_eq!(select("?ABxy", "?ABxy", "?"), "?ABxy");
+    fn a_member_of_unknown_kind_displaces_nobody_and_yields_only_while_it_is_down() {
+        assert_eq!(select("?ABxy", "?ABxy", ""), "?ABxy");
+        assert_eq!(select("?Axy", "?Ax", "?"), "Axy");
+        assert_eq!(select("?ABCx", "?ABCx", "?"), "ABC");
+    }
+
+    #[test]
+    fn a_permanent_member_that_has_shut_down_is_not_replaced_by_transient_ones() {
+        assert_eq!(select_after_departure("ABCxyz", "ABC", "C", "C"), "ABC");
+        assert_eq!(select_after_departure("ABCD", "ABCD", "C", "C"), "ABD");
     }
 }

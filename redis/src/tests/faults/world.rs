@@ -335,7 +335,7 @@ impl World {
                 status.readiness().is_ok()
                     && status.primary().is_some()
                     && standing.voters == standings[0].voters
-                    && (is_voter || standing.is_transient)
+                    && (is_voter || standing.is_transient == Some(true))
                     && standing.voters.names().count() == votes().filter(|is_voter| *is_voter).count()
             })
     }
