@@ -49,7 +49,7 @@ pub(super) fn plan(
         let shared = find_node_file(&candidate.origin, settings.nodes, started);
         return Ok(shared.map_or(Plan::Overlap, |file| Plan::TakeTurns(format!("they would share {}", file.display()))));
     };
-    if !failed.has_exited_at_start() {
+    if !failed.has_failed_to_run() {
         return Ok(Plan::Failed(failed.into()));
     }
 
@@ -60,7 +60,7 @@ pub(super) fn plan(
 
     // A node that crashes only sometimes must not be taken for one that needs the user's directory.
     let again = trial(true)?;
-    let is_repeatable = again.as_ref().is_some_and(Tested::has_exited_at_start);
+    let is_repeatable = again.as_ref().is_some_and(Tested::has_failed_to_run);
     if let Some(again) = again {
         again.discard();
     }

@@ -218,9 +218,9 @@ impl Tested {
         report
     }
 
-    /// Whether a process has exited before the clients could start.
-    pub(super) fn has_exited_at_start(&self) -> bool {
-        self.history.ops.is_empty() && self.trace.complaints.iter().any(|complaint| complaint.what == Violation::Exit)
+    /// Whether the clients could not start, or a process has exited, as happens if a program misses its files.
+    pub(super) fn has_failed_to_run(&self) -> bool {
+        self.history.ops.is_empty() || self.trace.complaints.iter().any(|complaint| complaint.what == Violation::Exit)
     }
 
     /// Deletes the results of a run to which nothing refers.
@@ -394,7 +394,7 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
     let isolated = Candidate { has_own_folders: true, ..tested.candidate.clone() };
     let mut has_own_folders = true;
     if let Some(failed) = trial(options, &tested.settings, &isolated, stop)? {
-        has_own_folders = !failed.has_exited_at_start();
+        has_own_folders = !failed.has_failed_to_run();
         failed.discard();
     }
 

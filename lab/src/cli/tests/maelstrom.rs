@@ -312,6 +312,16 @@ fn runs_take_turns_if_the_nodes_start_only_in_the_users_directory() {
 }
 
 #[test]
+fn runs_take_turns_if_a_later_request_needs_the_users_directory() {
+    let parent = path("").file_name().unwrap().display().to_string();
+    let program = flood_with(&format!("elif open('../{parent}/node.py').close(): pass"));
+
+    let output = run("later", "challenge 3c", &program);
+
+    assert_contains(&output, &["take turns, because", "values never reached"]);
+}
+
+#[test]
 fn a_crash_at_the_start_that_does_not_repeat_still_fails() {
     let crashes_once = format!(
         "import os\ntry: os.mkdir('{}')\nexcept FileExistsError: pass\nelse: raise KeyError('once'){FLOOD}",
