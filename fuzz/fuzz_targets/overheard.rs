@@ -16,5 +16,5 @@ pub mod harness {
 use harness::overheard;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    harness::overheard::check(data);
+    overheard::check(data);
 });

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use rumormill_core::data_type::Application;
 use rumormill_core::output::SinkFull;
 use rumormill_core::storage::Heap;
-use rumormill_core::wire::Message;
+use rumormill_core::wire::{Kind, Message};
 use rumormill_core::{Member, Node, Now, Options, Rejected, Timer, Transmit, Value};
 use rumormill_sim::Joined as _;
 use serde_json::Value as Json;
@@ -15,8 +15,8 @@ use crate::script::Change;
 
 /// The maximum number of messages to one peer in a burst.
 const BURST: usize = 8;
-/// The start of a value with a TTL in a gossip message.
-const EXPIRING_PREFIX: &str = "\u{fdd0}x";
+/// What makes the plain map scan its keys: a value with a TTL, or the offset of a counter, in a request or in gossip.
+const CAUSES_OF_SCANS: [&str; 4] = ["\"kv_write\"", "\u{fdd0}x", "\"counter_delete\"", "\u{fdd0}r"];
 
 /// What a rejected input must not change.
 #[derive(Debug, Default, PartialEq)]
@@ -41,8 +41,8 @@ pub(super) struct Pair<S: Application> {
     pub(super) me: String,
     /// The `msg_id` of the next message.
     next_msg_id: u64,
-    /// In the plain map, storing or expiring a value with a TTL may request a timeout immediately.
-    has_plain_ttl: bool,
+    /// A scan of the plain map may request a timeout immediately.
+    may_scan: bool,
     pub(super) last_stamp_us: u64,
     /// The wall clock has gone back so far that the timestamps follow it.
     pub(super) is_clock_corrected: bool,
@@ -56,7 +56,7 @@ impl<S: Application> Pair<S> {
             twin: Node::with_options(options).expect("the options are valid"),
             me: me.into(),
             next_msg_id: 0,
-            has_plain_ttl: false,
+            may_scan: false,
             last_stamp_us: 0,
             is_clock_corrected: false,
             generated: HashSet::new(),
@@ -79,8 +79,24 @@ impl<S: Application> Pair<S> {
         self.is_clock_corrected |= member.replica().causality.clock.last() > limit_us;
     }
 
+    /// Whether only the twin could take a line for Maelstrom's, and use it to infer the workload.
+    fn depends_on_storage(&self, line: &[u8]) -> bool {
+        let infers_workload = self.node.member().is_some_and(|member| member.config().workload.is_none());
+        if S::ADJUSTABLE || !infers_workload {
+            return false;
+        }
+
+        let mut message = Message::new();
+        let is_shared_request = message.decode(line).is_ok() && matches!(message.kind, Some(Kind::Read | Kind::Add));
+        is_shared_request && !serde_json::from_slice::<Json>(line).is_ok_and(|envelope| envelope.get("id").is_none())
+    }
+
     /// Passes a line to the node and checks any reply. Returns the messages to peers.
     pub(super) fn handle_line(&mut self, now: Now, line: &[u8], sink_bytes: usize) -> Vec<Vec<u8>> {
+        if self.depends_on_storage(line) {
+            return Vec::new();
+        }
+
         let request = self.request_in(line);
         let was_initialised = self.is_initialised();
         let before = self.state();
@@ -91,7 +107,7 @@ impl<S: Application> Pair<S> {
 
         let is_plain = self.node.member().is_some_and(|member| member.feature_level() == 0);
         let text = String::from_utf8_lossy(line);
-        self.has_plain_ttl |= is_plain && (text.contains("\"kv_write\"") || text.contains(EXPIRING_PREFIX));
+        self.may_scan |= is_plain && CAUSES_OF_SCANS.iter().any(|cause| text.contains(cause));
 
         let Output { mut replies, mut gossip } = self.poll(now, sink_bytes);
         if let Some(reply) = replies.pop() {
@@ -206,7 +222,7 @@ impl<S: Application> Pair<S> {
         let wakeup = self.node.poll_timeout();
         assert_eq!(wakeup, self.twin.poll_timeout());
         let is_later = wakeup.is_none_or(|wakeup| wakeup.at > now.at);
-        assert!(is_later || self.has_plain_ttl, "{wakeup:?} is due at {now:?} and was not handled");
+        assert!(is_later || self.may_scan, "{wakeup:?} is due at {now:?} and was not handled");
 
         assert_eq!(self.node.member().map(Member::digest), self.twin.member().map(Member::digest));
         assert_eq!(self.node.stats(), self.twin.stats());

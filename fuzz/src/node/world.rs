@@ -61,6 +61,9 @@ impl<S: Application> World<S> {
         let mut options = Options::new(config);
         options.limits = Some(limits);
         options.feature_level = setup.feature_level;
+        // Fixed storage has neither, and its twin on the heap has to behave the same.
+        options.keeps_tombstones = S::ADJUSTABLE;
+        options.store_headroom = S::ADJUSTABLE;
         options.config.max_message_bytes = options.min_message_bytes(&limits) + setup.message_bytes;
 
         let ids = setup.ids(limits.id_bytes);
