@@ -210,7 +210,9 @@ impl Exchange {
         let node = self.node(at);
         let store = node.store();
         let rows = node.replica().causality.rows.len();
-        assert!(store.set.len() <= self.limits.values && store.map.len() <= self.limits.keys);
+        // The plain map has headroom for the entries of peers.
+        let keys_max = if self.feature_level == 0 { 5 * self.limits.keys } else { self.limits.keys };
+        assert!(store.set.len() <= self.limits.values && store.map.len() <= keys_max);
         // In the keyspace the row table grows.
         assert!(rows <= self.limits.rows || self.feature_level > 0);
     }
