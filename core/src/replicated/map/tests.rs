@@ -1,6 +1,6 @@
 use super::*;
 use crate::plain::map::Purge;
-use crate::replicated::Replica;
+use crate::replicated::{Replica, Space};
 use crate::storage::{Heap, Small, Tiny};
 use core::fmt::Write as _;
 use proptest::prelude::*;
@@ -99,4 +99,25 @@ fn purging_tombstones_frees_slots_indefinitely() {
         }
     }
     assert_eq!((replica.store.map.len(), replica.store.map.tombstones()), (100, 99));
+}
+
+#[test]
+fn an_old_tombstone_is_queued_although_the_oldest_kept_one_has_been_purged() {
+    let mut replica = replica::<Heap>(&Limits { keys: 16, ..Small::LIMITS });
+    replica.store.map.keep_tombstones(Space { keys: 2, text_bytes: 0 });
+    let deletion = |stamp_us: u64| LwwMap::<Heap>::delete(Value::Int(stamp_us as i64), stamp_us);
+
+    // The last deletion passes the two that are kept, so the map remembers the older of those.
+    for stamp_us in [10, 20, 30, 5] {
+        replica.apply(&deletion(stamp_us)).unwrap();
+    }
+    for stamp_us in [10, 20, 5] {
+        replica.store.map.replay_purge(&replica.causality, &deletion(stamp_us));
+    }
+    replica.apply(&deletion(4)).unwrap();
+
+    let map = &mut replica.store.map;
+    map.stop_keeping_tombstones();
+    map.purge_up_to(1, |_, _, _| Purge::Now);
+    assert_eq!(map.tombstones(), 0);
 }
