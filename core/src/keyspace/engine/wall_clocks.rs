@@ -106,17 +106,20 @@ impl<S: Product> Context<'_, S> {
     pub(super) fn correct_wall_clock(&mut self, wall_us: u64, max_ahead_us: u64) {
         let wall_clocks = &mut self.state.wall_clocks;
         let is_far_ahead_of = |other_us: u64| wall_us.saturating_sub(other_us) > max_ahead_us.max(CLOCK_TOLERANCE_US);
-        let is_ahead =
-            wall_clocks.offsets.first().is_some_and(|earliest| is_far_ahead_of(wall_at(*earliest, self.now)));
+        let earliest_us = wall_clocks.offsets.first().map_or(wall_us, |earliest| wall_at(*earliest, self.now));
+        let is_ahead = is_far_ahead_of(earliest_us);
         let was_ahead = core::mem::replace(&mut wall_clocks.is_ahead, is_ahead);
-        if !is_ahead {
+        if wall_us.saturating_sub(earliest_us) <= CLOCK_TOLERANCE_US {
             return;
         }
 
-        // A node may rarely hear any member but its relay, so it has to ask for a current second opinion.
+        // A node may rarely hear any member but its relay, so it has to ask for a current second opinion. A small lead
+        // only shortens the next downtime. That is worth one request, but no more: the other peers may have no clock.
         let has_too_few = self.state.needs_second_opinion();
         let wall_clocks = &mut self.state.wall_clocks;
-        if (!was_ahead || has_too_few) && wall_clocks.ask_at <= self.now {
+        let has_asked = wall_clocks.ask_at > Instant::ZERO;
+        let needs_opinion = if is_ahead { !was_ahead || has_too_few } else { has_too_few && !has_asked };
+        if needs_opinion && wall_clocks.ask_at <= self.now {
             wall_clocks.ask_at = self.now.plus_ms(ASK_INTERVAL_MS);
             self.gossip.ask_all();
         }

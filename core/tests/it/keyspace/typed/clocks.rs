@@ -1,6 +1,7 @@
 //! One wrong wall clock, and pauses.
 
 use super::*;
+use crate::support::seeds;
 
 fn stamp_ms(sim: &Sim, at: usize, name: &str) -> u64 {
     sim.member(at).store().map.get(Value::Text(name)).unwrap().1 / 1_000
@@ -85,6 +86,27 @@ fn a_restarting_node_counts_its_downtime_whichever_clock_is_wrong() {
             sim.run_for_ms(2_000);
             assert_eq!(sim.show(2, "s"), "-", "n{skewed} is {ahead_us} µs ahead");
         }
+    }
+}
+
+#[test]
+fn a_node_that_is_slightly_ahead_of_its_relay_asks_a_second_peer_before_its_downtime() {
+    for seed in seeds(20) {
+        let nodes = vec![options(Strategy::Relay, 100); 3];
+        let mut sim = Sim::start(Setup { nodes, seed, ..Setup::default() });
+        sim.warm_up();
+        sim.set_clock(2, Some(20_000_000));
+        sim.send(0, "set s x 100000");
+        sim.run_for_ms(3_000);
+        sim.send(2, "set saved x");
+        sim.run_for_ms(1_000);
+
+        sim.crash(2);
+        sim.run_for_ms(50_000);
+        sim.restart(2);
+        sim.run_for_ms(47_000);
+
+        assert_eq!(sim.show(2, "s"), "-", "seed {seed}");
     }
 }
 
