@@ -52,11 +52,11 @@ impl Roster {
         let has_enough = permanent >= REMAINING_VOTERS_MIN;
 
         let is_spare = |name: &&Arc<str>| {
-            if self.followers.contains(*name) {
-                has_enough && is_transient(name) == Some(true)
-            } else {
-                // A transient member may have stopped before it could tell this process.
-                is_transient(name) != Some(false)
+            let is_down = !self.followers.contains(*name);
+            match is_transient(name) {
+                Some(is_transient) => is_transient && (has_enough || is_down),
+                // It may be transient and gone for good, or one of the three permanent members that the majority needs.
+                None => has_enough && is_down,
             }
         };
         let spares: Vec<_> = candidates.keys().filter(is_spare).cloned().collect();
@@ -116,9 +116,10 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_unknown_kind_displaces_nobody_and_yields_only_while_it_is_down() {
+    fn a_member_of_unknown_kind_displaces_nobody_and_yields_only_to_three_permanent_ones() {
         assert_eq!(select("?ABxy", "?ABxy", ""), "?ABxy");
-        assert_eq!(select("?Axy", "?Ax", "?"), "Axy");
+        assert_eq!(select("?ABxy", "?AB", "?"), "?ABxy");
+        assert_eq!(select("?ABCx", "?ABCx", ""), "?ABCx");
         assert_eq!(select("?ABCx", "?ABCx", "?"), "ABC");
     }
 

@@ -42,6 +42,26 @@ fn three_primaries_tolerate_one_crash_after_all_transient_members_have_vanished(
 }
 
 #[test]
+fn a_primary_that_is_down_while_the_others_restart_keeps_its_vote() {
+    let _log = Log::capture();
+    let mut world = World::with_members(3, Disks::On, true);
+    world.until(10, |world| world.voters() == ["n1", "n2", "n3"]);
+    world.mode = PrimaryMode::Majority;
+
+    for at in 0..3 {
+        world.crash(at);
+    }
+    world.revive_first(2);
+    world.run(20);
+    world.crash(3);
+    world.crash(4);
+    world.revive(2);
+    world.run(20);
+
+    assert_eq!(world.ask(0, "SET a 1"), "+OK");
+}
+
+#[test]
 fn a_service_with_a_disk_votes_although_it_cannot_lead() {
     let _log = Log::capture();
     let mut world = World::with_members(3, Disks::On, false);
