@@ -1,7 +1,7 @@
 //! Decides whether the runs of a user's program may overlap.
 //!
 //! Overlapping runs have nodes of the same names, so each run needs its own folders. That does not suit a program that
-//! starts only in the user's directory, or that keeps its state elsewhere. A short trial recognizes both.
+//! works only in the user's directory, or that keeps its state elsewhere. A short trial recognizes both.
 //!
 //! The decision precedes the runs that are judged, so a stray file can cost time, but never changes a verdict.
 
@@ -34,8 +34,26 @@ pub(super) enum Plan {
     Failed(Box<Tested>),
 }
 
-/// Tries a program in folders of its own, and in the user's directory if it does not start there.
+/// Decides how the runs of a challenge are scheduled.
 pub(super) fn plan(
+    options: &Options,
+    settings: &Settings,
+    candidate: &Candidate,
+    stop: &AtomicUsize,
+) -> Result<Plan, String> {
+    let started = SystemTime::now();
+    let plan = try_own_folders(options, settings, candidate, stop)?;
+    if matches!(plan, Plan::Overlap)
+        && let Some(file) = find_node_file(&candidate.origin, settings.nodes, started)
+    {
+        return Ok(Plan::TakeTurns(format!("they would share {}", file.display())));
+    }
+    Ok(plan)
+}
+
+/// Tries a program in folders of its own, and in the user's directory if it fails there. Any failure counts, because
+/// a program that misses its files can exit, reply with errors or stay silent.
+pub(super) fn try_own_folders(
     options: &Options,
     settings: &Settings,
     candidate: &Candidate,
@@ -44,32 +62,17 @@ pub(super) fn plan(
     let trial =
         |has_own_folders| test::trial(options, settings, &Candidate { has_own_folders, ..candidate.clone() }, stop);
 
-    let started = SystemTime::now();
-    let Some(failed) = trial(true)? else {
-        let shared = find_node_file(&candidate.origin, settings.nodes, started);
-        return Ok(shared.map_or(Plan::Overlap, |file| Plan::TakeTurns(format!("they would share {}", file.display()))));
-    };
-    if !failed.has_failed_to_run() {
-        return Ok(Plan::Failed(failed.into()));
-    }
-
+    let Some(failed) = trial(true)? else { return Ok(Plan::Overlap) };
     if let Some(in_place) = trial(false)? {
         failed.discard();
         return Ok(Plan::Failed(in_place.into()));
     }
 
-    // A node that crashes only sometimes must not be taken for one that needs the user's directory.
-    let again = trial(true)?;
-    let is_repeatable = again.as_ref().is_some_and(Tested::has_failed_to_run);
-    if let Some(again) = again {
-        again.discard();
-    }
-    if !is_repeatable {
-        return Ok(Plan::Failed(failed.into()));
-    }
-
+    // A node that fails only sometimes must not be taken for one that needs the user's directory.
+    let Some(again) = trial(true)? else { return Ok(Plan::Failed(failed.into())) };
+    again.discard();
     failed.discard();
-    Ok(Plan::TakeTurns("the nodes start only in this directory".to_owned()))
+    Ok(Plan::TakeTurns("the nodes work only in this directory".to_owned()))
 }
 
 /// A file in the user's directory or the temporary one that has changed recently, and whose path names a node.

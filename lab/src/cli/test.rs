@@ -15,6 +15,7 @@ use super::candidate::{Candidate, Selection, select};
 use super::interrupt;
 use super::options::RunOptions;
 use super::output::{is_coloured, link_latest, new_folder, print, width};
+use super::overlap::{self, Plan};
 use super::shrink::{self, Time, Trials};
 use super::{End, fresh_seed, host, replay, this_command_with};
 use crate::bench::{Bench, Progress};
@@ -28,7 +29,7 @@ use crate::recording::{self, Event, Request};
 use crate::report::{self, CHALLENGES, Challenge, Report, Run};
 use crate::settings::{FaultPlan, MAELSTROM_RECOVERY_US, Planned, Settings};
 use crate::shrink::{Case, Failure};
-use crate::trace::{Trace, Violation};
+use crate::trace::Trace;
 
 /// Steps of the progress bar.
 const PROGRESS_STEPS: u64 = 1_000;
@@ -218,11 +219,6 @@ impl Tested {
         report
     }
 
-    /// Whether the clients could not start, or a process has exited, as happens if a program misses its files.
-    pub(super) fn has_failed_to_run(&self) -> bool {
-        self.history.ops.is_empty() || self.trace.complaints.iter().any(|complaint| complaint.what == Violation::Exit)
-    }
-
     /// Deletes the results of a run to which nothing refers.
     pub(super) fn discard(self) {
         // A folder that remains is harmless.
@@ -390,11 +386,10 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
         (Bench::repeating(settings, requests), Program { others: others.collect(), ..program.clone() })
     };
 
-    // The tries overlap, so each gets its own folders, unless the nodes do not start there.
-    let isolated = Candidate { has_own_folders: true, ..tested.candidate.clone() };
-    let mut has_own_folders = true;
-    if let Some(failed) = trial(options, &tested.settings, &isolated, stop)? {
-        has_own_folders = !failed.has_failed_to_run();
+    // The tries overlap, so each gets its own folders, unless the nodes do not work there.
+    let plan = overlap::try_own_folders(options, &tested.settings, &tested.candidate, stop)?;
+    let has_own_folders = !matches!(plan, Plan::TakeTurns(_));
+    if let Plan::Failed(failed) = plan {
         failed.discard();
     }
 

@@ -305,20 +305,23 @@ fn a_run_that_is_alone_starts_in_the_users_directory() {
 }
 
 #[test]
-fn runs_take_turns_if_the_nodes_start_only_in_the_users_directory() {
+fn runs_take_turns_if_the_nodes_work_only_in_the_users_directory() {
     let output = run("parent", "challenge 3c", &flood_that_needs_the_parent());
 
-    assert_contains(&output, &["take turns, because the nodes start only in this directory", "values never reached"]);
+    assert_contains(&output, &["take turns, because the nodes work only in this directory", "values never reached"]);
 }
 
 #[test]
 fn runs_take_turns_if_a_later_request_needs_the_users_directory() {
     let parent = path("").file_name().unwrap().display().to_string();
-    let program = flood_with(&format!("elif open('../{parent}/node.py').close(): pass"));
+    let exits = format!("elif open('../{parent}/node.py').close(): pass");
+    let stays_silent = format!("elif not __import__('os').path.exists('../{parent}/node.py'): continue");
 
-    let output = run("later", "challenge 3c", &program);
+    for (name, branch) in [("later-exit", exits), ("later-silence", stays_silent)] {
+        let output = run(name, "challenge 3c", &flood_with(&branch));
 
-    assert_contains(&output, &["take turns, because", "values never reached"]);
+        assert_contains(&output, &["take turns, because", "values never reached"]);
+    }
 }
 
 #[test]
