@@ -118,6 +118,8 @@ impl Diagnostic {
     pub(crate) const FLOOD: &str = "flood";
     /// The rule for running nodes that answer no final read.
     pub(crate) const SILENT_NODES: &str = "silent-nodes";
+    /// The rule of a deletion that lost to a write in a late message, which docs/guarantees.md lists as a limit.
+    pub(crate) const LATE_WRITE_OF_DEAD_PROCESS: &str = "late-write-of-dead-process";
     /// The rule for a running node that no longer answers one kind of request.
     pub(crate) const HANGING_HANDLER: &str = "hanging-handler";
 

@@ -19,7 +19,7 @@ use crate::trace::{Death, FaultChange, Step, Trace};
 pub(super) fn explain_all(done: &Simulated, diagnostics: &[Diagnostic]) -> bool {
     let is_split = diagnostics.iter().any(|diagnostic| diagnostic.rule == SPLIT_BY_TURNOVER);
     let is_limit = |diagnostic: &Diagnostic| {
-        diagnostic.rule == DELETED_DURING_TURNOVER
+        [DELETED_DURING_TURNOVER, Diagnostic::LATE_WRITE_OF_DEAD_PROCESS].contains(&diagnostic.rule)
             || is_split && may_follow_from_a_split(diagnostic)
             || full_stores::explain(done, diagnostic.rule)
             || follows_from_an_undone_departure(diagnostic, done)

@@ -10,10 +10,11 @@ use crate::check::Found;
 use crate::check::final_state::differing;
 use crate::check::members::DELETED_DURING_TURNOVER;
 use crate::check::monotonic::replay;
-use crate::check::view::View;
+use crate::check::view::{Fate, View};
 use crate::check::words::{count, were};
-use crate::diagnostic::Example;
+use crate::diagnostic::{Diagnostic, Example};
 use crate::history::{Answer, Call, Op};
+use crate::trace::End;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
@@ -135,7 +136,8 @@ fn check_latest_wins(view: &View<'_>, found: &mut Found) {
     latest.retain(|_, write| view.died(write.op).is_none());
 
     let mut lost = BTreeMap::new();
-    let mut known_limit = BTreeMap::new();
+    let mut during_turnover = BTreeMap::new();
+    let mut late_writes = BTreeMap::new();
     let may_have_purged = !view.trace.journeys.has_purged_nothing;
     for op in view.closing() {
         let Some(read @ Read { key, winner }) = Read::of(op) else { continue };
@@ -159,14 +161,27 @@ fn check_latest_wins(view: &View<'_>, found: &mut Found) {
             write.describe(),
             view.time(write.op.completed_us)
         );
-        let is_purged_too_soon = may_have_purged && write.is_deletion() && missed_a_member(view, write.op);
-        let keys = if is_purged_too_soon { &mut known_limit } else { &mut lost };
+        let may_be_purged = may_have_purged && write.is_deletion();
+        let keys = if may_be_purged && missed_a_member(view, write.op) {
+            &mut during_turnover
+        } else if may_be_purged && winner.is_some_and(|winner| came_in_late_message(view, key, winner.value, write.op))
+        {
+            &mut late_writes
+        } else {
+            &mut lost
+        };
         keys.entry(key).or_insert(Example::of(text, [write.op.index, op.index]));
     }
 
-    let cause = "a documented limit: the deleting node had started without its state, and purged the tombstone before it \
-                 knew all members. Replace one member at a time.";
-    for (rule, keys, cause) in [("outdated-winner", lost, None), (DELETED_DURING_TURNOVER, known_limit, Some(cause))] {
+    let turnover = "a documented limit: the deleting node had started without its state, and purged the tombstone \
+                    before it knew all members. Replace one member at a time.";
+    let late_write = "a documented limit: only a late message of a crashed process had the write, and the tombstone \
+                      was no longer kept. Delete the key again.";
+    for (rule, keys, cause) in [
+        ("outdated-winner", lost, None),
+        (DELETED_DURING_TURNOVER, during_turnover, Some(turnover)),
+        (Diagnostic::LATE_WRITE_OF_DEAD_PROCESS, late_writes, Some(late_write)),
+    ] {
         if !keys.is_empty() {
             let message =
                 format!("The latest write did not win for {}{}", count(keys.len(), "key"), view.recovery_hint());
@@ -180,6 +195,29 @@ fn check_latest_wins(view: &View<'_>, found: &mut Found) {
 fn missed_a_member(view: &View<'_>, op: &Op) -> bool {
     view.trace.journeys.unknown_members.iter().any(|&(at_us, node)| {
         node == op.node && at_us >= op.completed_us && view.uptime.incarnation(node, op.invoked_us, at_us).is_some()
+    })
+}
+
+/// Whether, in the keyspace, the value was lost with its writer, whose message then arrived after the deletion.
+fn came_in_late_message(view: &View<'_>, key: u64, value: i64, deletion: &Op) -> bool {
+    let journeys = &view.trace.journeys;
+    let Some(write) = view.history.ops.iter().find(|op| op.call == Call::Write { key, value }) else { return false };
+    let has_keyspace = !journeys.deletion_probes.is_empty();
+    if !has_keyspace || view.died(write) != Some(Fate::Undelivered) {
+        return false;
+    }
+
+    let is_writer_running = |at_us| view.uptime.incarnation(write.node, write.invoked_us, at_us).is_some();
+    let first_arrivals = (0..view.trace.messages.len()).filter_map(|index| match journeys.end(index)? {
+        (End::Arrived, took_us) => Some((index, took_us)),
+        _ => None,
+    });
+    first_arrivals.chain(journeys.copies()).any(|(index, took_us)| {
+        let message = &view.trace.messages[index];
+        let arrived_us = message.sent_us + took_us;
+        let follows_write = message.from as usize == write.node && message.sent_us >= write.invoked_us;
+        let outlives_writer = is_writer_running(message.sent_us) && !is_writer_running(arrived_us);
+        follows_write && outlives_writer && arrived_us >= deletion.completed_us
     })
 }
 
@@ -318,6 +356,7 @@ mod tests {
     use crate::history::{Answer, Call, Outcome, Phase};
     use crate::judgement::Validity;
     use crate::settings::Workload;
+    use crate::trace::End;
 
     fn write(run: &mut Run, node: usize, at: u64, value: i64, stamp: u64) -> usize {
         run.ok(node, at, at + 1, Call::Write { key: 1, value }, Answer::Stamp(stamp))
@@ -411,6 +450,46 @@ mod tests {
         run.trace.journeys.has_purged_nothing = true;
 
         assert_eq!(run.diagnostic("lww").rule, "outdated-winner");
+    }
+
+    /// n1 writes, sends a message at `sent_ms`, and is killed at 250 ms. n0 deletes the key at 300 ms, in vain.
+    fn with_late_message(sent_ms: u64, arrived_ms: u64) -> Run {
+        let mut run = Run::new(Workload::Kv, 2);
+        let lost = write(&mut run, 1, 200, 6, 12);
+        run.message(sent_ms, 1);
+        run.trace.journeys.record_send(Vec::new());
+        run.trace.journeys.record_end(0, End::Arrived, (arrived_ms - sent_ms) * 1_000);
+        run.trace.journeys.deletion_probes.push(1);
+        run.kill(1, 250, &[], &[lost]);
+
+        run.ok(0, 300, 301, Call::Delete(1), Answer::Stamp(15));
+        for node in 0..2 {
+            read(&mut run, node, 20_600, 6, 12);
+        }
+        run
+    }
+
+    #[test]
+    fn late_message_of_a_dead_writer_is_a_documented_limit_only_if_it_can_have_brought_the_value() {
+        let rule = |sent_ms, arrived_ms| with_late_message(sent_ms, arrived_ms).diagnostic("lww").rule;
+
+        assert_eq!(rule(210, 3_000), super::Diagnostic::LATE_WRITE_OF_DEAD_PROCESS);
+        assert_eq!(rule(100, 3_000), "outdated-winner", "it was sent before the write");
+        assert_eq!(rule(2_000, 3_000), "outdated-winner", "the next process has sent it");
+        assert_eq!(rule(210, 280), "outdated-winner", "it arrived before the deletion");
+    }
+
+    #[test]
+    fn late_message_excuses_nothing_without_a_purge_in_the_keyspace_or_if_a_peer_had_the_value() {
+        let rule = |change: fn(&mut Run)| {
+            let mut run = with_late_message(210, 3_000);
+            change(&mut run);
+            run.diagnostic("lww").rule
+        };
+
+        assert_eq!(rule(|run| run.trace.journeys.has_purged_nothing = true), "outdated-winner");
+        assert_eq!(rule(|run| run.trace.journeys.deletion_probes.clear()), "outdated-winner");
+        assert_eq!(rule(|run| run.trace.deaths.clear()), "outdated-winner");
     }
 
     #[test]
