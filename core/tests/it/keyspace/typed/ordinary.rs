@@ -610,7 +610,7 @@ fn run_seeds(count: u64, scenario: Scenario) {
 
     assert!(failures.is_empty(), "{} seeds fail:\n{}", failures.len(), failures.join("\n"));
 
-    // Almost half of the runs whose holes overflow undo a deletion. The other excuses need a coincidence.
+    // Just over half of the runs whose holes overflow undo a deletion. The other excuses need a coincidence.
     let ceiling_of_returns = if scenario == Scenario::OverflowingHoles { 0.6 } else { 0.05 };
     assert_rare("a typed key's deletion is undone", ceiling_of_returns, runs.iter().map(|run| run.has_excused_return));
     assert_rare("a typed key expires late", 0.05, runs.iter().map(|run| run.has_excused_lateness));
