@@ -9,6 +9,9 @@ use crate::status::Names;
 /// No voter is dropped below this number while it is a member. Two voters tolerate no failure.
 const REMAINING_VOTERS_MIN: usize = 3;
 
+/// For each member of a known kind: whether it is transient.
+pub(crate) type Kinds = BTreeMap<Arc<str>, bool>;
+
 /// The connected voters whose disks are full.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FullDisks {
@@ -24,8 +27,7 @@ pub(crate) struct Roster {
     pub(crate) departed: Names,
     /// The connected members that follow the claim, including this node.
     pub(crate) followers: BTreeSet<Arc<str>>,
-    /// Whether a member is transient, if it has told this process.
-    pub(crate) is_transient: BTreeMap<Arc<str>, bool>,
+    pub(crate) is_transient: Kinds,
     pub(crate) full_disks: FullDisks,
 }
 

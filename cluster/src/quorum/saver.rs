@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -10,6 +11,7 @@ use tokio::time::Instant;
 
 use super::line::Descent;
 use super::record::{self, Record, Saved};
+use super::roster::Kinds;
 use crate::task;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +35,8 @@ pub(super) struct Saver {
     /// The random id of this node's storage. A node that may have lost writes gets a new one.
     pub(super) storage: u64,
     pub(super) saved: Saved,
+    /// The kinds of the voters, for the next write.
+    pub(super) kinds: Arc<Kinds>,
     /// Only one write is in flight, because two could finish out of order, or damage both files.
     write: Option<JoinHandle<io::Result<Written>>>,
     /// Since when the record has been waiting for the disk.
@@ -51,7 +55,8 @@ impl Saver {
         let saver = Self {
             disk: disk.map(|(path, guard)| DataDirectory { path: path.into(), guard: guard.clone() }),
             storage: storage.unwrap_or_else(record::random_id),
-            saved: Saved { record, descent: loaded.descent.clone() },
+            saved: Saved { record, ..loaded.clone() },
+            kinds: Arc::clone(&loaded.kinds),
             write: None,
             unsaved_since: None,
             is_swapping: false,
@@ -74,12 +79,12 @@ impl Saver {
 
     /// Starts a write if one is needed, and none is in flight.
     pub(super) fn start(&mut self, record: &Record, descent: &Descent) {
-        let is_saved = self.saved.record == *record && self.saved.descent == *descent && !self.is_swapping;
-        if self.write.is_some() || is_saved {
+        let is_same = self.saved.record == *record && self.saved.descent == *descent && self.saved.kinds == self.kinds;
+        if self.write.is_some() || (is_same && !self.is_swapping) {
             return;
         }
 
-        let saved = Saved { record: record.clone(), descent: descent.clone() };
+        let saved = Saved { record: record.clone(), descent: descent.clone(), kinds: Arc::clone(&self.kinds) };
         let Some(DataDirectory { path, guard }) = self.disk.clone() else {
             // A diskless node forgets its vote in a restart. It also gets a new storage id, so no majority of the
             // current voters counts it.

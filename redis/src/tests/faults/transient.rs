@@ -86,3 +86,37 @@ fn instances_that_have_stopped_do_not_pile_up_beside_one_primary() {
 
     assert_eq!(world.ask(0, "SET a 1"), "+OK");
 }
+
+#[test]
+fn instances_that_vanish_while_the_only_primary_restarts_do_not_pile_up() {
+    let _log = Log::capture();
+    let mut world = World::with_members(1, Disks::On, true);
+    world.until(10, |world| world.voters().len() == 5);
+    world.mode = PrimaryMode::Majority;
+
+    for at in 2..5 {
+        world.crash(0);
+        world.crash(at);
+        world.revive(0);
+        world.run(20);
+    }
+
+    assert_eq!(world.ask(0, "SET a 1"), "+OK");
+}
+
+#[test]
+fn five_primaries_stay_the_voters_if_only_three_return_from_a_crash() {
+    let _log = Log::capture();
+    let mut world = World::with_members(5, Disks::On, false);
+    world.mode = PrimaryMode::Majority;
+    world.run(5);
+
+    for at in 0..5 {
+        world.crash(at);
+    }
+    world.revive_first(3);
+    world.run(30);
+
+    assert_eq!(world.ask(0, "SET a 1"), "+OK");
+    assert_eq!(world.voters(), ["n1", "n2", "n3", "n4", "n5"]);
+}
