@@ -53,7 +53,7 @@ pub(super) fn plan(
 
 /// Tries a program in folders of its own, and in the user's directory if it fails there. Any failure counts, because
 /// a program that misses its files can exit, reply with errors or stay silent.
-pub(super) fn try_own_folders(
+fn try_own_folders(
     options: &Options,
     settings: &Settings,
     candidate: &Candidate,

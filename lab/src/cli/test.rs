@@ -15,7 +15,6 @@ use super::candidate::{Candidate, Selection, select};
 use super::interrupt;
 use super::options::RunOptions;
 use super::output::{is_coloured, link_latest, new_folder, print, width};
-use super::overlap::{self, Plan};
 use super::shrink::{self, Time, Trials};
 use super::{End, fresh_seed, host, replay, this_command_with};
 use crate::bench::{Bench, Progress};
@@ -386,10 +385,11 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
         (Bench::repeating(settings, requests), Program { others: others.collect(), ..program.clone() })
     };
 
-    // The tries overlap, so each gets its own folders, unless the nodes do not work there.
-    let plan = overlap::try_own_folders(options, &tested.settings, &tested.candidate, stop)?;
-    let has_own_folders = !matches!(plan, Plan::TakeTurns(_));
-    if let Plan::Failed(failed) = plan {
+    // The tries overlap, so each gets its own folders, unless the nodes have another failure there.
+    let isolated = Candidate { has_own_folders: true, ..tested.candidate.clone() };
+    let mut has_own_folders = true;
+    if let Some(failed) = trial(options, &tested.settings, &isolated, stop)? {
+        has_own_folders = failure.is_in(&failed.judgement);
         failed.discard();
     }
 

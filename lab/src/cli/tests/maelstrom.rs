@@ -325,6 +325,16 @@ fn runs_take_turns_if_a_later_request_needs_the_users_directory() {
 }
 
 #[test]
+fn a_failure_is_shrunk_in_the_users_directory_if_the_nodes_need_it() {
+    let program = flood_that_needs_the_parent()
+        .replace("elif kind !=", "elif kind == 'generate': more = {'id': 1}\n    elif kind !=");
+
+    let output = run("shrunk", "test -w unique-ids --node-count 1 --time-limit 0.2 --rate 50 --shrink=1", &program);
+
+    assert_contains(&output, &["5 failed in the same way"]);
+}
+
+#[test]
 fn a_crash_at_the_start_that_does_not_repeat_still_fails() {
     let crashes_once = format!(
         "import os\ntry: os.mkdir('{}')\nexcept FileExistsError: pass\nelse: raise KeyError('once'){FLOOD}",
