@@ -164,8 +164,7 @@ fn check_latest_wins(view: &View<'_>, found: &mut Found) {
         let may_be_purged = may_have_purged && write.is_deletion();
         let keys = if may_be_purged && missed_a_member(view, write.op) {
             &mut during_turnover
-        } else if may_be_purged && winner.is_some_and(|winner| came_in_late_message(view, key, winner.value, write.op))
-        {
+        } else if may_be_purged && winner.is_some_and(|winner| came_in_late_message(view, winner.value, write)) {
             &mut late_writes
         } else {
             &mut lost
@@ -198,9 +197,13 @@ fn missed_a_member(view: &View<'_>, op: &Op) -> bool {
     })
 }
 
-/// Whether, in the keyspace, the value was lost with its writer, whose message then arrived after the deletion.
-fn came_in_late_message(view: &View<'_>, key: u64, value: i64, deletion: &Op) -> bool {
+/// Whether, in the keyspace, the value was lost with its writer, whose message then arrived after the deletion
+/// had been purged.
+fn came_in_late_message(view: &View<'_>, value: i64, deletion: Write<'_>) -> bool {
     let journeys = &view.trace.journeys;
+    let key = deletion.key;
+    let purge = journeys.watermarks.iter().find(|(_, watermark)| *watermark >= deletion.stamp);
+    let Some(&(purged_us, _)) = purge else { return false };
     let Some(write) = view.history.ops.iter().find(|op| op.call == Call::Write { key, value }) else { return false };
     let has_keyspace = !journeys.deletion_probes.is_empty();
     if !has_keyspace || view.died(write) != Some(Fate::Undelivered) {
@@ -217,7 +220,7 @@ fn came_in_late_message(view: &View<'_>, key: u64, value: i64, deletion: &Op) ->
         let arrived_us = message.sent_us + took_us;
         let follows_write = message.from as usize == write.node && message.sent_us >= write.invoked_us;
         let outlives_writer = is_writer_running(message.sent_us) && !is_writer_running(arrived_us);
-        follows_write && outlives_writer && arrived_us >= deletion.completed_us
+        follows_write && outlives_writer && arrived_us >= purged_us
     })
 }
 
@@ -452,7 +455,8 @@ mod tests {
         assert_eq!(run.diagnostic("lww").rule, "outdated-winner");
     }
 
-    /// n1 writes, sends a message at `sent_ms`, and is killed at 250 ms. n0 deletes the key at 300 ms, in vain.
+    /// n1 writes, sends a message at `sent_ms`, and is killed at 250 ms. n0 deletes the key at 300 ms, in vain,
+    /// and purges the tombstone at 2,500 ms.
     fn with_late_message(sent_ms: u64, arrived_ms: u64) -> Run {
         let mut run = Run::new(Workload::Kv, 2);
         let lost = write(&mut run, 1, 200, 6, 12);
@@ -460,6 +464,7 @@ mod tests {
         run.trace.journeys.record_send(Vec::new());
         run.trace.journeys.record_end(0, End::Arrived, (arrived_ms - sent_ms) * 1_000);
         run.trace.journeys.deletion_probes.push(1);
+        run.trace.journeys.watermarks = vec![(100_000, 14), (2_500_000, 15)];
         run.kill(1, 250, &[], &[lost]);
 
         run.ok(0, 300, 301, Call::Delete(1), Answer::Stamp(15));
@@ -476,7 +481,7 @@ mod tests {
         assert_eq!(rule(210, 3_000), super::Diagnostic::LATE_WRITE_OF_DEAD_PROCESS);
         assert_eq!(rule(100, 3_000), "outdated-winner", "it was sent before the write");
         assert_eq!(rule(2_000, 3_000), "outdated-winner", "the next process has sent it");
-        assert_eq!(rule(210, 280), "outdated-winner", "it arrived before the deletion");
+        assert_eq!(rule(210, 2_400), "outdated-winner", "the tombstone was still kept");
     }
 
     #[test]
@@ -487,7 +492,7 @@ mod tests {
             run.diagnostic("lww").rule
         };
 
-        assert_eq!(rule(|run| run.trace.journeys.has_purged_nothing = true), "outdated-winner");
+        assert_eq!(rule(|run| run.trace.journeys.watermarks.truncate(1)), "outdated-winner");
         assert_eq!(rule(|run| run.trace.journeys.deletion_probes.clear()), "outdated-winner");
         assert_eq!(rule(|run| run.trace.deaths.clear()), "outdated-winner");
     }
