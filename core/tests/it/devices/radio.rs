@@ -5,7 +5,7 @@ use rumormill_core::{Change, Config, Value, fixed_storage};
 use rumormill_sim::{Cluster, Delay, Links, Seat, Speaker};
 
 use super::parts::Broadcast;
-use crate::support::{Rng, for_seeds, reseed, sample};
+use crate::support::{Rng, assert_rare, for_seeds, reseed, sample};
 
 fixed_storage! {
     /// Four rows for each of eight nodes.
@@ -182,12 +182,27 @@ fn cost_per_reading(alive: usize, loss: f64, interval_ms: Option<u32>, seed: u64
 
     let frames_before = radio.counts().sent;
     let bytes_before = radio.counts().bytes;
+    // A long interval leaves time for only a few retries, and chance can lose all of them.
+    let may_be_late = interval_ms.is_some() && loss > 0.0;
+    let mut are_late = Vec::new();
     for reading in 0..READINGS as usize {
         let at = reading % alive;
         let [key, value] = [at, reading].map(|int| Value::Int(int as i64));
         radio.with(at, |node, now| node.update(now, Change::Write { key, value })).unwrap();
         radio.run_for_ms(MINUTE_MS);
-        assert!((0..alive).all(|at| radio.node(at).store().map.get(key).is_some_and(|(found, _)| found == value)));
+
+        let has_arrived = |radio: &Radio| {
+            (0..alive).all(|at| radio.node(at).store().map.get(key).is_some_and(|(found, _)| found == value))
+        };
+        let is_late = may_be_late && !has_arrived(&radio);
+        if is_late {
+            radio.run_for_ms(3 * MINUTE_MS);
+        }
+        assert!(has_arrived(&radio), "reading {reading}");
+        are_late.push(is_late);
+    }
+    if may_be_late {
+        assert_rare("a long interval delays a reading by over a minute", 0.002, are_late);
     }
 
     let frames = radio.counts().sent - frames_before;
