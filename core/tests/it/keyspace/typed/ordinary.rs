@@ -111,6 +111,8 @@ struct World {
     /// The downtimes of a node whose clock has jumped back, and the pauses that a small jump may conceal. A key whose
     /// TTL ran during such a period may expire late by its length.
     uncounted: Vec<std::ops::Range<u64>>,
+    /// Each pause that has ended, with its node.
+    pauses: Vec<(usize, std::ops::Range<u64>)>,
     /// The overflows of each node at its last check.
     overflows: Vec<u64>,
     coverage: Coverage,
@@ -185,6 +187,7 @@ impl World {
             faults: Vec::new(),
             jump: None,
             uncounted: Vec::new(),
+            pauses: Vec::new(),
             overflows: vec![0; nodes],
             coverage: Coverage::default(),
             scenario,

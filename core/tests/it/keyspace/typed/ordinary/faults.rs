@@ -30,6 +30,12 @@ impl World {
         }
     }
 
+    /// A node that is killed at the end of a pause has written nothing to its disk since the pause began.
+    fn last_ran_ms(&self, at: usize, killed_ms: u64) -> u64 {
+        let pauses = self.pauses.iter().rev().filter(|(node, _)| *node == at);
+        pauses.fold(killed_ms, |ms, (_, pause)| if pause.end == ms { pause.start } else { ms })
+    }
+
     fn kill(&mut self, at: usize) {
         self.sim.crash(at);
         self.states[at] = State::Down;
@@ -146,12 +152,13 @@ impl World {
                         self.sim.run_for_ms(ms);
                         self.sim.restart(at);
                     }
-                    self.note_start(at, start_ms);
+                    self.note_start(at, self.last_ran_ms(at, start_ms));
                 }
                 Fault::Paused(at) => {
                     if self.jump.is_some_and(|(_, ahead_us)| ahead_us.abs() < DAY_US) {
                         self.uncounted.push(start_ms..self.now_ms());
                     }
+                    self.pauses.push((at, start_ms..self.now_ms()));
                     self.sim.resume(at);
                     self.states[at] = State::Running;
                 }
