@@ -57,7 +57,7 @@ impl Roster {
             let is_down = !self.followers.contains(*name);
             match is_transient(name) {
                 Some(is_transient) => is_transient && (has_enough || is_down),
-                // It may be transient and gone for good, or one of the three permanent members that the majority needs.
+                // It may be a transient member that never returns, or one of the three that the majority needs.
                 None => has_enough && is_down,
             }
         };
