@@ -84,3 +84,7 @@ pub fn init(nodes: usize) -> Vec<u8> {
     let body = format!(r#""type":"init","msg_id":1,"node_id":"n1","node_ids":[{}]"#, ids.join(","));
     format!(r#"{{"id":0,"src":"c0","dest":"n1","body":{{{body}}}}}"#).into_bytes()
 }
+
+// Only the benchmarks use these, and a development dependency cannot be optional.
+#[cfg(feature = "measure")]
+use {criterion as _, rumormill_core as _};

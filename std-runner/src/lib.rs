@@ -32,7 +32,6 @@ use rumormill_core::data_type::Application;
 use rumormill_core::storage::Heap;
 
 /// Runs a node with these options until stdin ends or stdout is closed.
-#[must_use]
 #[inline] // Only a crate that calls this function compiles a node for it.
 pub fn main(options: &options::Options) -> ExitCode {
     run::<Heap>(options)
@@ -40,7 +39,6 @@ pub fn main(options: &options::Options) -> ExitCode {
 
 /// Like [`main`], with another storage. For example, `With<Heap, MyType>` adds a custom data type and its requests. The
 /// storage must accept capacities chosen at runtime, as [`Heap`] does.
-#[must_use]
 pub fn run<S: Application>(options: &options::Options) -> ExitCode
 where
     Node<S>: Send,

@@ -240,7 +240,7 @@ impl AccessTimes {
     pub(crate) fn sweep(&self, first: usize, cells: usize) -> usize {
         let now_ms = self.now_ms.load(Relaxed);
         for place in self.cells.iter().skip(first).take(cells) {
-            let _ = place.fetch_update(Relaxed, Relaxed, |cell| age_of(cell, now_ms).is_none().then_some(0));
+            let _ = place.try_update(Relaxed, Relaxed, |cell| age_of(cell, now_ms).is_none().then_some(0));
         }
 
         let next = first + cells;

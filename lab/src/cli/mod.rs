@@ -138,7 +138,6 @@ impl From<crate::judgement::Validity> for End {
 }
 
 /// The entry point of `rumormill-lab`.
-#[must_use]
 pub fn main() -> ExitCode {
     match run() {
         Ok(status) => status,

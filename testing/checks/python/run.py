@@ -15,7 +15,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 BASE = (ROOT / "testing/checks/released/0.1.1/commit").read_text().strip()
-REQUIREMENTS = ["ruff==0.17.8", "mypy==2.5.0"]
+REQUIREMENTS = ["ruff==0.17.9", "mypy==2.5.0"]
 TOOLS = ROOT / "target/python-tools"
 
 

@@ -263,7 +263,7 @@ proptest! {
         let line = decode(&message);
 
         let compact = owned.write::<Compact>(1 << 20, &Tiny::LIMITS, kind);
-        let Some((read, compact)) = Compact::decode(&compact) else { panic!("{:x?}", compact) };
+        let Some((read, compact)) = Compact::decode(&compact) else { panic!("{compact:x?}") };
         prop_assert_eq!(read, kind);
 
         let header = Header { number: line.header.number.filter(|number| *number < 1 << 60), ..line.header };

@@ -60,7 +60,8 @@ fn endless_forwarding_is_not_called_silent() {
 #[test]
 fn generators_have_the_mix_and_the_keys_of_maelstrom() {
     let history = |workload| {
-        lab(&format!("sim -w {workload} --node-count=1 --rate=200 --results @mix"));
+        let (status, output) = lab(&format!("sim -w {workload} --node-count=1 --rate=200 --results @mix"));
+        assert_eq!(status, ExitCode::SUCCESS, "{output}");
         let ops: Vec<Value> = result_file("mix", "history.jsonl").lines().map(|op| op.parse().unwrap()).collect();
         ops.into_iter().filter(|op| op["phase"] == "main")
     };

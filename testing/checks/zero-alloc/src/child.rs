@@ -68,16 +68,16 @@ impl Counts {
 
     fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
-        for (count, place) in self.0.iter().zip(bytes.chunks_exact_mut(8)) {
-            place.copy_from_slice(&count.to_le_bytes());
+        for (count, place) in self.0.iter().zip(bytes.as_chunks_mut().0) {
+            *place = count.to_le_bytes();
         }
         bytes
     }
 
     pub fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
         let mut counts = [0; 4];
-        for (count, place) in counts.iter_mut().zip(bytes.chunks_exact(8)) {
-            *count = u64::from_le_bytes(place.try_into().expect("chunks of eight"));
+        for (count, place) in counts.iter_mut().zip(bytes.as_chunks().0) {
+            *count = u64::from_le_bytes(*place);
         }
         Self(counts)
     }

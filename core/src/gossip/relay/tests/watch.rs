@@ -271,9 +271,9 @@ fn no_peer_gets_a_second_random_digest_before_all_have_had_one() {
     let random = written.iter().filter(|message| message.control.unwrap().random);
     let mut peers: Vec<_> = random.map(|message| message.to).collect();
     assert!(peers.len() > 20, "{peers:?}");
-    for round in peers.chunks_exact_mut(3) {
+    for round in peers.as_chunks_mut::<3>().0 {
         round.sort_unstable();
-        assert_eq!(round, [2, 3, 4]);
+        assert_eq!(*round, [2, 3, 4]);
     }
 }
 

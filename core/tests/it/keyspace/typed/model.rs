@@ -446,7 +446,7 @@ impl Run {
     fn receive(&mut self, step: [u8; 4]) {
         self.pause(10);
         self.oldest_us -= 1;
-        let oldest_us = Some(self.oldest_us).filter(|_| step[0].is_multiple_of(2));
+        let oldest_us = step[0].is_multiple_of(2).then_some(self.oldest_us);
         if oldest_us.is_some() {
             self.let_peer_catch_up();
         }
