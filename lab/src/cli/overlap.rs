@@ -34,26 +34,9 @@ pub(super) enum Plan {
     Failed(Box<Tested>),
 }
 
-/// Decides how the runs of a challenge are scheduled.
-pub(super) fn plan(
-    options: &Options,
-    settings: &Settings,
-    candidate: &Candidate,
-    stop: &AtomicUsize,
-) -> Result<Plan, String> {
-    let started = SystemTime::now();
-    let plan = try_own_folders(options, settings, candidate, stop)?;
-    if matches!(plan, Plan::Overlap)
-        && let Some(file) = find_node_file(&candidate.origin, settings.nodes, started)
-    {
-        return Ok(Plan::TakeTurns(format!("they would share {}", file.display())));
-    }
-    Ok(plan)
-}
-
 /// Tries a program in folders of its own, and in the user's directory if it fails there. Any failure counts, because
 /// a program that misses its files can exit, reply with errors or stay silent.
-fn try_own_folders(
+pub(super) fn plan(
     options: &Options,
     settings: &Settings,
     candidate: &Candidate,
@@ -62,7 +45,11 @@ fn try_own_folders(
     let trial =
         |has_own_folders| test::trial(options, settings, &Candidate { has_own_folders, ..candidate.clone() }, stop);
 
-    let Some(failed) = trial(true)? else { return Ok(Plan::Overlap) };
+    let started = SystemTime::now();
+    let Some(failed) = trial(true)? else {
+        let shared = find_node_file(&candidate.origin, settings.nodes, started);
+        return Ok(shared.map_or(Plan::Overlap, |file| Plan::TakeTurns(format!("they would share {}", file.display()))));
+    };
     if let Some(in_place) = trial(false)? {
         failed.discard();
         return Ok(Plan::Failed(in_place.into()));
