@@ -22,7 +22,7 @@ use rumormill_cluster::runner::eviction::Policy;
 use rumormill_cluster::runner::home::expand_home;
 use rumormill_cluster::runner::http::in_force::InForce;
 use rumormill_cluster::runner::identity::{Identity, check_name, host_name, read_key, read_secret};
-use rumormill_cluster::runner::memory::{DEFAULT_BYTES, MemoryOptions, parse_budget};
+use rumormill_cluster::runner::memory::{Memory, MemoryOptions, parse_budget};
 use rumormill_cluster::runner::parse_feature_level;
 use rumormill_cluster::runner::protocol;
 use rumormill_cluster::runner::size::format_size;
@@ -396,7 +396,9 @@ impl ServiceOptions {
         options.resolve_tokens()?;
         options.resolve_data_dir()?;
         options.show_default("feature-level", 2);
-        options.show_default("max-memory", format_size(DEFAULT_BYTES));
+        if let Some(mut limits) = self.core.of_node_that_asks().0.limits {
+            options.show_default("max-memory", format_size(Memory::derive(self.memory(), &mut limits).bytes));
+        }
         options.show_default("redis-primary", self.redis.mode_name());
         options.show_default("redis-scripts", self.redis.runs_scripts());
         Ok(options)

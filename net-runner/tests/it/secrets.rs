@@ -157,6 +157,17 @@ fn exit_codes_distinguish_not_found_from_failure() {
 }
 
 #[test]
+fn the_options_show_a_budget_that_a_capacity_has_raised() {
+    let node = Node::start("n1", &["--max-store-text-bytes", "2000000000"]);
+
+    let options = node.json("/options");
+    let budget = options["options"].as_array().unwrap().iter().find(|option| option["name"] == "max-memory").unwrap();
+
+    let gibibytes = budget["value"].as_str().unwrap().strip_suffix(" GiB").unwrap();
+    assert!(gibibytes.parse::<f64>().unwrap() > 2.0, "{budget}");
+}
+
+#[test]
 fn effective_options_are_shown_with_their_origin() {
     let folder = Folder::new("options");
     let file = folder.at("options.toml");
