@@ -34,7 +34,7 @@ pub(crate) struct Roster {
 impl Roster {
     /// Removes the members that should not vote from `candidates`. `voters` are the present ones.
     pub(super) fn select_voters(&self, candidates: &mut VoterSet, voters: &VoterSet) {
-        let (mut spares, places) = self.spares(candidates);
+        let (mut spares, places) = self.spares(candidates, voters);
         spares.sort_by_key(|name| (!self.followers.contains(name), !voters.contains_key(name)));
         for name in spares.iter().skip(places) {
             candidates.remove(name);
@@ -48,17 +48,20 @@ impl Roster {
 
     /// The candidates that need not vote, and how many of them do. Transient voters that vanish together, or pile up in
     /// rollouts, would take the majority with them.
-    fn spares(&self, candidates: &VoterSet) -> (Vec<Arc<str>>, usize) {
+    fn spares(&self, candidates: &VoterSet, voters: &VoterSet) -> (Vec<Arc<str>>, usize) {
         let is_transient = |name: &Arc<str>| self.is_transient.get(name).copied();
-        let permanent = candidates.keys().filter(|name| is_transient(name) == Some(false)).count();
-        let has_enough = permanent >= REMAINING_VOTERS_MIN;
+        let permanent = || candidates.keys().filter(|name| is_transient(name) == Some(false));
+        let has_enough = permanent().count() >= REMAINING_VOTERS_MIN;
+        let are_enough_up = permanent().filter(|name| self.followers.contains(*name)).count() >= REMAINING_VOTERS_MIN;
 
         let is_spare = |name: &&Arc<str>| {
             let is_down = !self.followers.contains(*name);
+            // Voters yield only to members that run, or the rest would tolerate no further failure.
+            let yields = if voters.contains_key(*name) { are_enough_up } else { has_enough };
             match is_transient(name) {
-                Some(is_transient) => is_transient && (has_enough || is_down),
+                Some(is_transient) => is_transient && (yields || is_down),
                 // It may be a transient member that never returns, or one of the three that the majority needs.
-                None => has_enough && is_down,
+                None => yields && is_down,
             }
         };
         let spares: Vec<_> = candidates.keys().filter(is_spare).cloned().collect();
@@ -100,6 +103,13 @@ mod tests {
         assert_eq!(select("ABCxyz", "ABCxyz", ""), "ABC");
         assert_eq!(select("ABCxyz", "ABC", "A"), "ABC");
         assert_eq!(select("ABCDxyz", "ABCD", ""), "ABCDx");
+    }
+
+    #[test]
+    fn transient_voters_stay_until_three_permanent_members_are_up() {
+        assert_eq!(select("ABCxyz", "ABxyz", "B"), "ABCxyz");
+        assert_eq!(select("ABCxyz", "ABCxyz", "Bz"), "ABCxy");
+        assert_eq!(select("ABCDxyz", "ABCxyz", "B"), "ABCDx");
     }
 
     #[test]
