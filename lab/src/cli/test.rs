@@ -1,5 +1,6 @@
 //! `rumormill-lab test`.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
@@ -218,6 +219,12 @@ impl Tested {
         report
     }
 
+    /// The descriptions of the exceptions in the nodes' logs.
+    fn exceptions(&self) -> BTreeSet<String> {
+        let description = |node: &usize| Some(process::exception(&log(&self.folder, *node))?.description);
+        self.raised.iter().filter_map(description).collect()
+    }
+
     /// Deletes the results of a run to which nothing refers.
     pub(super) fn discard(self) {
         // A folder that remains is harmless.
@@ -385,13 +392,12 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
         (Bench::repeating(settings, requests), Program { others: others.collect(), ..program.clone() })
     };
 
-    // The tries overlap, so each gets its own folders, unless the nodes have another failure there.
-    let isolated = Candidate { has_own_folders: true, ..tested.candidate.clone() };
-    let mut has_own_folders = true;
-    if let Some(failed) = trial(options, &tested.settings, &isolated, stop)? {
-        has_own_folders = failure.is_in(&failed.judgement);
-        failed.discard();
-    }
+    // The tries overlap, so each gets its own folders, provided that the run fails in the same way there.
+    let first = Case::new(&tested.settings, recording::events(&tested.history, &tested.trace));
+    let (bench, _) = make(&first);
+    let isolated = test(options, bench, Candidate { has_own_folders: true, ..tested.candidate.clone() }, stop)?;
+    let has_own_folders = failure.is_in(&isolated.judgement) && isolated.exceptions().is_subset(&tested.exceptions());
+    isolated.discard();
 
     let tries = tested.folder.join("tries");
     let fails = |case: &Case, number: usize| {
@@ -410,7 +416,6 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
         Ok(failure.is_in(&judge::judge(&settings, &history, &trace)))
     };
 
-    let first = Case::new(&tested.settings, recording::events(&tested.history, &tested.trace));
     let parallelism = (MAX_PROCESSES / first.nodes.len()).clamp(1, MAX_CONCURRENT_RUNS);
     let mut runs = Trials::new(limit_s, parallelism, Time::Real, fails);
     let (found, text) = runs.smallest(first)?;

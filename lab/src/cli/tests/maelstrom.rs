@@ -335,6 +335,17 @@ fn a_failure_is_shrunk_in_the_users_directory_if_the_nodes_need_it() {
 }
 
 #[test]
+fn a_crash_is_not_shrunk_to_one_for_a_missing_file() {
+    let crashes = "elif kind == 'generate': raise KeyError('real')\n    elif kind !=";
+    let program = flood_that_needs_the_parent().replace("elif kind !=", crashes);
+
+    let output = run("crash", "test -w unique-ids --node-count 1 --time-limit 0.2 --rate 50 --shrink=5", &program);
+
+    let (_, after_shrinking) = output.split_once("failed in the same way").unwrap();
+    assert_contains(after_shrinking, &["KeyError: 'real'"]);
+}
+
+#[test]
 fn a_crash_at_the_start_that_does_not_repeat_still_fails() {
     let crashes_once = format!(
         "import os\ntry: os.mkdir('{}')\nexcept FileExistsError: pass\nelse: raise KeyError('once'){FLOOD}",
