@@ -172,6 +172,7 @@ struct Cost {
 }
 
 /// The sensors that are alive take turns to write one reading a minute, which must reach the others within that minute.
+/// With a long interval and loss, a few may take longer.
 fn cost_per_reading(alive: usize, loss: f64, interval_ms: Option<u32>, seed: u64) -> Cost {
     const READINGS: u64 = 50;
     let mut radio = radio(8, loss, seed);
@@ -202,7 +203,7 @@ fn cost_per_reading(alive: usize, loss: f64, interval_ms: Option<u32>, seed: u64
         are_late.push(is_late);
     }
     if may_be_late {
-        assert_rare("a long interval delays a reading by over a minute", 0.002, are_late);
+        assert_rare("a long interval delays a reading by over a minute", 0.0005, are_late);
     }
 
     let frames = radio.counts().sent - frames_before;
