@@ -32,9 +32,10 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    /// Removes the members that should not vote from `candidates`. `voters` are the present ones.
-    pub(super) fn select_voters(&self, candidates: &mut VoterSet, voters: &VoterSet) {
-        let (mut spares, places) = self.spares(candidates, voters);
+    /// Removes the members that should not vote from `candidates`. `voters` are the present ones, and a
+    /// member is active if it has confirmed a round since they were issued.
+    pub(super) fn select_voters(&self, candidates: &mut VoterSet, voters: &VoterSet, is_active: impl Fn(&str) -> bool) {
+        let (mut spares, places) = self.spares(candidates, voters, is_active);
         spares.sort_by_key(|name| (!self.followers.contains(name), !voters.contains_key(name)));
         for name in spares.iter().skip(places) {
             candidates.remove(name);
@@ -48,11 +49,18 @@ impl Roster {
 
     /// The candidates that need not vote, and how many of them do. Transient voters that vanish together, or pile up in
     /// rollouts, would take the majority with them.
-    fn spares(&self, candidates: &VoterSet, voters: &VoterSet) -> (Vec<Arc<str>>, usize) {
+    fn spares(
+        &self,
+        candidates: &VoterSet,
+        voters: &VoterSet,
+        is_active: impl Fn(&str) -> bool,
+    ) -> (Vec<Arc<str>>, usize) {
         let is_transient = |name: &Arc<str>| self.is_transient.get(name).copied();
         let permanent = || candidates.keys().filter(|name| is_transient(name) == Some(false));
         let has_enough = permanent().count() >= REMAINING_VOTERS_MIN;
-        let are_enough_up = permanent().filter(|name| self.followers.contains(*name)).count() >= REMAINING_VOTERS_MIN;
+        // A member that has just crashed is still connected, but confirms no round after its replacement has joined.
+        let active_voters = permanent().filter(|name| voters.contains_key(*name) && is_active(name));
+        let are_enough_up = active_voters.count() >= REMAINING_VOTERS_MIN;
 
         let is_spare = |name: &&Arc<str>| {
             let is_down = !self.followers.contains(*name);
@@ -94,7 +102,7 @@ mod tests {
         };
 
         let mut selected = set(candidates);
-        roster.select_voters(&mut selected, &set(voters));
+        roster.select_voters(&mut selected, &set(voters), |name| !down.contains(name));
         selected.keys().map(|name| &**name).collect()
     }
 
@@ -109,7 +117,12 @@ mod tests {
     fn transient_voters_stay_until_three_permanent_members_are_up() {
         assert_eq!(select("ABCxyz", "ABxyz", "B"), "ABCxyz");
         assert_eq!(select("ABCxyz", "ABCxyz", "Bz"), "ABCxy");
-        assert_eq!(select("ABCDxyz", "ABCxyz", "B"), "ABCDx");
+        assert_eq!(select("ABCDxyz", "ABCDxyz", "B"), "ABCDx");
+    }
+
+    #[test]
+    fn transient_voters_stay_until_the_third_permanent_member_votes() {
+        assert_eq!(select("ABCxyz", "ABxyz", ""), "ABCxyz");
     }
 
     #[test]
