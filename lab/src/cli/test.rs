@@ -396,7 +396,7 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
     let first = Case::new(&tested.settings, recording::events(&tested.history, &tested.trace));
     let (bench, _) = make(&first);
     let isolated = test(options, bench, Candidate { has_own_folders: true, ..tested.candidate.clone() }, stop)?;
-    let has_own_folders = failure.is_in(&isolated.judgement) && isolated.exceptions().is_subset(&tested.exceptions());
+    let has_own_folders = failure.is_in(&isolated.judgement) && isolated.exceptions() == tested.exceptions();
     isolated.discard();
 
     let tries = tested.folder.join("tries");

@@ -337,12 +337,15 @@ fn a_failure_is_shrunk_in_the_users_directory_if_the_nodes_need_it() {
 #[test]
 fn a_crash_is_not_shrunk_to_one_for_a_missing_file() {
     let crashes = "elif kind == 'generate': raise KeyError('real')\n    elif kind !=";
-    let program = flood_that_needs_the_parent().replace("elif kind !=", crashes);
+    let raises = flood_that_needs_the_parent().replace("elif kind !=", crashes);
+    let exits = format!("try: {}", raises.replacen('\n', "\nexcept OSError: raise SystemExit(1)\n", 1));
 
-    let output = run("crash", "test -w unique-ids --node-count 1 --time-limit 0.2 --rate 50 --shrink=5", &program);
+    for (name, program) in [("raises", raises), ("exits", exits)] {
+        let output = run(name, "test -w unique-ids --node-count 1 --time-limit 0.2 --rate 50 --shrink=5", &program);
 
-    let (_, after_shrinking) = output.split_once("failed in the same way").unwrap();
-    assert_contains(after_shrinking, &["KeyError: 'real'"]);
+        let (_, after_shrinking) = output.split_once("failed in the same way").unwrap();
+        assert_contains(after_shrinking, &["KeyError: 'real'"]);
+    }
 }
 
 #[test]
