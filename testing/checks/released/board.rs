@@ -35,9 +35,6 @@ fixed_storage! {
 }
 
 type Board = Device<'static, Sensor, Flash, 3, { buffer_bytes(&Sensor::LIMITS) }>;
-#[cfg(released)]
-type Seal = rumormill_seal::Seal<rumormill_seal::ShortTag, 3>;
-#[cfg(not(released))]
 type Seal = rumormill_seal::Seal<3>;
 type Outcome = Result<(), Box<dyn Error>>;
 

@@ -74,6 +74,14 @@ class FleetMember(Program):
         peers = ",".join(addresses[peer] for peer in [*BOARDS, GATEWAY])
         super().__init__(name, [programs / "checks/board", name, peers, *flash])
 
+    def do(self, **body: str | int) -> None:
+        """Waits for space, because a deleted key frees its flash only when the fleet has purged the tombstone."""
+        end = time.monotonic() + PATIENCE_S
+        while reply := self.ask(body):
+            if not reply.get("error", "").startswith("flash full") or time.monotonic() > end:
+                raise self.failed(f"answers {reply} to {body}")
+            time.sleep(0.05)
+
 
 class LibraryMember(Program):
     """A library node that joins all other `addresses`. It is diskless without a `folder`."""
