@@ -41,10 +41,20 @@ pub struct Header<'a> {
     pub number: Option<i64>,
 }
 
+impl Header<'_> {
+    /// The fields of the keyspace, if the sender uses that protocol.
+    pub(crate) fn keyspace(&self) -> Option<LevelHeader> {
+        self.level.filter(|header| header.level == KEYSPACE_LEVEL)
+    }
+}
+
+/// The number that identifies the keyspace on the wire.
+pub(crate) const KEYSPACE_LEVEL: u8 = 2;
+
 /// The header fields that the keyspace adds. The plain map rejects a message that has them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LevelHeader {
-    /// The sender's feature level. It is 2, except that version 0.1.12 can send 1.
+    /// Identifies the protocol. A level other than that of the keyspace is rejected.
     pub level: u8,
     /// The sender's wall clock in milliseconds since 1970; 0 if it has none.
     pub wall_ms: u64,
@@ -64,8 +74,6 @@ pub struct Probe {
 /// The kinds of probes. The discriminants are the codes on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeKind {
-    /// Makes a node of version 0.1.12 switch to the keyspace.
-    Hello = 1,
     /// Asks whether the receiver has applied all dots in the digest.
     CheckIn = 2,
     /// Positive response to a check-in. The digest is the responder's version vector.
@@ -89,7 +97,6 @@ impl ProbeKind {
     #[must_use]
     pub(crate) const fn of(code: u64) -> Option<Self> {
         Some(match code {
-            1 => Self::Hello,
             2 => Self::CheckIn,
             3 => Self::Confirm,
             4 => Self::Behind,

@@ -196,7 +196,7 @@ pub use client::Call;
 #[doc(inline)]
 pub use client::{Operation, OperationError, OperationErrorKind};
 #[doc(inline)]
-pub use config::{Config, ConfigError, Options, Strategy, Workload};
+pub use config::{Config, ConfigError, Options, Protocol, Strategy, Workload};
 #[doc(inline)]
 pub use engine::Event;
 #[cfg(feature = "alloc")]
@@ -206,10 +206,10 @@ pub use engine::OwnedEvent;
 pub use id::{NodeIndex, Value};
 #[doc(inline)]
 pub use journal::Batch;
+#[doc(inline)]
+pub use keyspace::engine::DeletionStats;
 #[doc(hidden)]
 pub use keyspace::engine::Unconfirmed;
-#[doc(inline)]
-pub use keyspace::engine::{DeletionStats, FEATURE_LEVEL_MAX};
 #[doc(hidden)]
 pub use keyspace::node::ServiceApi;
 #[cfg(feature = "alloc")]

@@ -94,7 +94,7 @@ struct Exchange {
     nodes: Nodes<Member<Heap>>,
     network: Network<Vec<u8>>,
     limits: Limits,
-    feature_level: u8,
+    protocol: Protocol,
     now_us: Micros,
     /// The edits for the first node's next messages.
     edits: VecDeque<Vec<Edit>>,
@@ -116,14 +116,14 @@ impl Exchange {
         let config = Config { strategy: setup.strategy, incarnation: INCARNATION, ..Config::default() };
         let mut options = Options::new(config);
         options.limits = Some(limits);
-        options.feature_level = setup.feature_level;
+        options.protocol = setup.protocol;
         options.config.max_message_bytes = options.min_message_bytes(&limits) + setup.message_bytes;
 
         let mut exchange = Self {
             nodes: Nodes::new(2),
             network: Network::new(2, Links { delay: Delay::Constant(DELAY_US), ..Links::default() }, 0),
             limits,
-            feature_level: setup.feature_level,
+            protocol: setup.protocol,
             now_us: 0,
             edits: VecDeque::new(),
             history: Vec::new(),
@@ -211,10 +211,10 @@ impl Exchange {
         let store = node.store();
         let rows = node.replica().causality.rows.len();
         // The plain map has headroom for the entries of peers.
-        let keys_max = if self.feature_level == 0 { 5 * self.limits.keys } else { self.limits.keys };
+        let keys_max = if self.protocol == Protocol::PlainMap { 5 * self.limits.keys } else { self.limits.keys };
         assert!(store.set.len() <= self.limits.values && store.map.len() <= keys_max);
         // In the keyspace the row table grows.
-        assert!(rows <= self.limits.rows || self.feature_level > 0);
+        assert!(rows <= self.limits.rows || self.protocol == Protocol::Keyspace);
     }
 
     fn send(&mut self, from: usize, line: &[u8]) {
@@ -279,7 +279,7 @@ impl Exchange {
     /// The part of a node's state on which the nodes must agree.
     fn state(&self, at: usize) -> State {
         let mut state = State::of(self.node(at));
-        if self.has_changed_message && self.node(at).feature_level() == 2 {
+        if self.has_changed_message && self.node(at).protocol() == Protocol::Keyspace {
             for (key, (value, _)) in &mut state.map {
                 if key.starts_with("Text(") {
                     value.clear();

@@ -8,7 +8,7 @@ use rumormill_core::wire::gossip::{
     Compact, Form, GcRound, Header, Holders, Inbound, Json, Lists, Name, Note, ReadChunks, Received, RowName,
 };
 use rumormill_core::wire::{Item, Kind, Message, Scratch};
-use rumormill_core::{Change, Config, FEATURE_LEVEL_MAX, Member, Now, Options};
+use rumormill_core::{Change, Config, Member, Now, Options, Protocol};
 use rumormill_sim::rewrite;
 
 /// Checks the bytes both as a whole message and as the lists of a message that a node receives from a peer. A node with
@@ -29,7 +29,7 @@ pub fn check(bytes: &[u8]) {
 
     let mut options = shared_options();
     options.limits = Some(Limits { changing_members: 1, ..Tiny::LIMITS });
-    options.feature_level = FEATURE_LEVEL_MAX;
+    options.protocol = Protocol::Keyspace;
     let mut node = InView::<Heap>::new(options);
     let _ = node.node.handle_compact(node.now, "b", bytes);
     node.converge();

@@ -7,14 +7,11 @@
 //! during recovery or when the node later talks to its peer.
 
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
-use rumormill_core::{Config, Node, Operation, Options, Value};
+use rumormill_core::{Config, Node, Operation, Options, Protocol, Value};
 use rumormill_sim::{Cluster, Disk, Joined as _, Links, Machine, State};
 
 use crate::edit::Edit;
 
-/// The values of [`Options::feature_level`].
-const PLAIN_MAP: u8 = 0;
-const KEYSPACE: u8 = 2;
 const EDITS_MAX: usize = 64;
 const LIMITS: Limits = Limits {
     keys: 16,
@@ -31,12 +28,12 @@ const LIMITS: Limits = Limits {
 /// # Panics
 /// If an invariant is violated.
 pub fn check(script: &[u8]) {
-    check_log_of(PLAIN_MAP, script);
-    check_log_of(KEYSPACE, script);
+    check_log_of(Protocol::PlainMap, script);
+    check_log_of(Protocol::Keyspace, script);
 }
 
-fn check_log_of(feature_level: u8, script: &[u8]) {
-    let mut cluster = history(feature_level);
+fn check_log_of(protocol: Protocol, script: &[u8]) {
+    let mut cluster = history(protocol);
     let mut original = Vec::new();
     cluster.with_disk(0, |disk| original.extend(disk.batches().map(|(number, bytes)| (number, bytes.to_vec()))));
     let log = edited(original.clone(), script);
@@ -44,7 +41,7 @@ fn check_log_of(feature_level: u8, script: &[u8]) {
 
     cluster.set_disk(0, Disk::new(1_000, 1));
     let recovered = cluster.try_start(0, |seat| {
-        let mut node = seat.node_with_options(options(KEYSPACE));
+        let mut node = seat.node_with_options(options(Protocol::Keyspace));
         let mut batches = log.iter().map(|(number, bytes)| (*number, bytes.as_slice()));
         Machine::recover(&mut node, seat.now, &mut batches).map(|()| node)
     });
@@ -54,7 +51,7 @@ fn check_log_of(feature_level: u8, script: &[u8]) {
         assert_eq!(shown(&cluster), before);
     }
     if recovered.is_ok() {
-        cluster.start(1, |seat| seat.node_with_options(options(KEYSPACE)));
+        cluster.start(1, |seat| seat.node_with_options(options(Protocol::Keyspace)));
         cluster.run_for_ms(10_000);
         assert!(log != original || cluster.is_converged(), "{}", cluster.summary());
     }
@@ -69,21 +66,21 @@ fn shown(cluster: &Cluster<Node<Heap>>) -> (State, Option<i128>) {
     (state, member.counter("hits"))
 }
 
-fn options(feature_level: u8) -> Options {
+fn options(protocol: Protocol) -> Options {
     let mut options = Options::new(Config { durable: true, ..Config::default() });
     // As in the node and the service, whose logs these are.
     options.saves_before_sending = false;
     options.limits = Some(LIMITS);
-    options.feature_level = feature_level;
+    options.protocol = protocol;
     options
 }
 
 /// Returns a cluster whose first node has written the log, and whose second node is down.
-fn history(feature_level: u8) -> Cluster<Node<Heap>> {
+fn history(protocol: Protocol) -> Cluster<Node<Heap>> {
     let mut cluster = Cluster::vacant(["n1", "n2"], Links::default(), 1);
     for at in 0..2 {
         cluster.set_disk(at, Disk::new(1_000, 1));
-        cluster.start(at, |seat| seat.node_with_options(options(feature_level)));
+        cluster.start(at, |seat| seat.node_with_options(options(protocol)));
     }
 
     let put = |key, ttl_ms| Operation::Put { key: Value::Text(key), value: Value::Int(1), ttl_ms };
@@ -97,10 +94,10 @@ fn history(feature_level: u8) -> Cluster<Node<Heap>> {
     let element = Operation::SetAdd { set: "online", element: "ada" };
     execute(&mut cluster, 0, &[put("expires", Some(60_000)), delete, reset, element]);
 
-    if feature_level == KEYSPACE {
+    if protocol == Protocol::Keyspace {
         for names in [["a", "b", "c", "d", "e", "f", "g"], ["h", "i", "j", "k", "l", "m", "n"]] {
             // The peer is reachable in between, so it may store the expired values.
-            cluster.start(1, |seat| seat.node_with_options(options(feature_level)));
+            cluster.start(1, |seat| seat.node_with_options(options(protocol)));
             cluster.run_for_ms(100);
             cluster.crash(1);
             execute(&mut cluster, 0, &names.map(|name| put(name, Some(100))));

@@ -12,6 +12,7 @@ mod pair;
 mod sinks;
 mod world;
 
+use rumormill_core::Protocol;
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
 
 use crate::script::Setup;
@@ -52,7 +53,7 @@ pub fn check(script: &[u8]) {
     let setup = Setup::of(script);
     if setup.smallest {
         World::<Heap>::new(setup, SMALLEST).run(script);
-    } else if setup.feature_level > 0 || has_heap_only_request(script) {
+    } else if setup.protocol == Protocol::Keyspace || has_heap_only_request(script) {
         World::<Heap>::new(setup, Changing::LIMITS).run(script);
     } else {
         World::<Changing>::new(setup, Changing::LIMITS).run(script);

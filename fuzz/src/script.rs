@@ -106,8 +106,8 @@ pub struct Setup {
     pub seed: u64,
     /// `x1`: ids of maximum length that contain escapes. Literal lines in a script do not use these ids.
     pub long_ids: bool,
-    /// `v2`: the feature level of the keyspace. Fixed storage has none, so both copies of each node use the heap.
-    pub feature_level: u8,
+    /// `v2`: the keyspace. Fixed storage has none, so both copies of each node use the heap.
+    pub protocol: Protocol,
 }
 
 impl Setup {
@@ -128,7 +128,7 @@ impl Setup {
             delayed: false,
             seed: 0,
             long_ids: false,
-            feature_level: 0,
+            protocol: Protocol::PlainMap,
         };
 
         let [b'!', options @ ..] = script.split(|byte| *byte == b'\n').next().unwrap_or_default() else { return setup };
@@ -150,7 +150,7 @@ impl Setup {
                 b'd' => setup.delayed = number == 1,
                 b'r' => setup.seed = number,
                 b'x' => setup.long_ids = number == 1,
-                b'v' => setup.feature_level = if number <= 2 { number as u8 } else { 0 },
+                b'v' => setup.protocol = if number == 2 { Protocol::Keyspace } else { Protocol::PlainMap },
                 _ => {}
             }
         }

@@ -23,7 +23,6 @@ use rumormill_cluster::runner::home::expand_home;
 use rumormill_cluster::runner::http::in_force::InForce;
 use rumormill_cluster::runner::identity::{Identity, check_name, host_name, read_key, read_secret};
 use rumormill_cluster::runner::memory::{Memory, MemoryOptions, parse_budget};
-use rumormill_cluster::runner::parse_feature_level;
 use rumormill_cluster::runner::protocol;
 use rumormill_cluster::runner::size::format_size;
 
@@ -73,14 +72,14 @@ const SECTIONS: [(&str, &[&str]); 8] = [
         ],
     ),
     ("Gossip", &["profile", "strategy", "gossip-interval-ms", "fanout", "max-clock-ahead-ms"]),
-    (RARE[0], &["form", "seed", "incarnation", "feature-level"]),
+    (RARE[0], &["form", "seed", "incarnation"]),
     (RARE[1], &["socket", "workload", "max-values", "max-set-text-bytes", "max-payload-bytes", "max-rows"]),
 ];
 /// These sections come last, and `-h` omits them.
 const RARE: [&str; 2] = ["Debugging", "Maelstrom interface (the unnamed set and counter, /store and /lines)"];
 
 /// Help for the options of the `rumormill` program that have another meaning or default in the service, by id.
-const SERVICE_HELP: [(&str, &str); 13] = [
+const SERVICE_HELP: [(&str, &str); 12] = [
     (
         "data_dir",
         "Data directory, in which acknowledged writes survive a crash or power cut. --data-dir off keeps the data in \
@@ -93,7 +92,6 @@ const SERVICE_HELP: [(&str, &str); 13] = [
         "Time between two gossip rounds, or between two flushes with strategy relay, 1 to 60000 [default: set by \
          --profile]",
     ),
-    ("feature_level", "The protocol between the nodes. The only value is 2, the keyspace [default: 2]"),
     (
         "max_nodes",
         "Maximum number of members, 1 to 1048576. --forget-after raises it to at least 65536 [default: large 256, \
@@ -292,7 +290,7 @@ pub(crate) struct ServiceOptions {
 
     /// The options that the service shares with the `rumormill` program.
     #[command(flatten)]
-    pub(crate) core: rumormill::options::Options,
+    pub(crate) core: rumormill::options::SharedOptions,
 }
 
 /// The encoding of gossip.
@@ -395,7 +393,6 @@ impl ServiceOptions {
         options.expand_home()?;
         options.resolve_tokens()?;
         options.resolve_data_dir()?;
-        options.show_default("feature-level", 2);
         if let Some(mut limits) = self.core.of_node_that_asks().0.limits {
             options.show_default("max-memory", format_size(Memory::derive(self.memory(), &mut limits).bytes));
         }
@@ -563,7 +560,6 @@ fn command() -> Command {
     let command = command.mut_arg("profile", |profile| profile.default_value("adaptive"));
     let command = command.mut_arg("gossip_interval_ms", |arg| arg.value_parser(millis(1..=60_000).map(|ms| ms as u32)));
     let command = command.mut_arg("max_clock_ahead_ms", |arg| arg.value_parser(millis(0..=31_536_000_000)));
-    let command = command.mut_arg("feature_level", |arg| arg.value_parser(parse_feature_level));
     let command = command.mut_arg("capacity_profile", |arg| arg.value_name("PROFILE"));
 
     let reword = |command: Command, (id, help)| command.mut_arg(id, |arg| arg.help(help).long_help(None));

@@ -9,8 +9,7 @@ pub(crate) const EXAMPLE: &str =
 pub(crate) const TOO_LONG: &str = "the line is too long; shorten it, or raise --max-line-bytes";
 
 const OTHER_PROTOCOL: &str = "the sender has the other protocol, so the two nodes exchange no data; start all nodes with \
-    --feature-level 2, or all without it. A cluster of version 0.1.12 that is held below level 2 must switch to it on \
-    0.1.12 first";
+    --feature-level 2, or all without it. A node before version 0.2.0 must be upgraded to 0.2.0 first";
 
 /// Returns the cause and the remedy for a rejected line.
 pub(crate) fn explain(why: Rejected, line: &[u8]) -> &'static str {

@@ -56,8 +56,8 @@ where
         print_to_stderr(&hint);
     }
 
-    let log = options.start_log();
-    let code = match threads::run(node, options.max_line_bytes(), options.disk()) {
+    let log = options.shared.start_log();
+    let code = match threads::run(node, options.shared.max_line_bytes(), options.shared.disk()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");

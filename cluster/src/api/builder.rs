@@ -235,8 +235,6 @@ impl Builder {
         /// Makes [`Node::joined`] wait until this many members have been connected since the start, including this
         /// node. The default is 1.
         expect_members(members: usize) = "EXPECT_MEMBERS";
-        /// The protocol between the nodes. The only value is 2, the keyspace, which is the default.
-        feature_level(level: u8) = "FEATURE_LEVEL";
         /// The number of peers per round of the `rumor` strategy.
         fanout(peers: usize) = "FANOUT";
         /// The time between two gossip rounds. It overrides the [profile](Self::profile).

@@ -13,7 +13,6 @@ use rumormill_store::node::Disk;
 
 use crate::clock::Clock;
 use crate::config::address::{PORT, seed};
-use crate::config::core_options::parse_feature_level;
 use crate::config::data_dir::{describe_other_names, is_off, other_names};
 use crate::config::duration::{parse_duration, parse_millis};
 use crate::config::home::expand_home;
@@ -222,8 +221,6 @@ impl Settings {
     }
 
     fn core(&self) -> Result<Options, Error> {
-        self.parsed("FEATURE_LEVEL", parse_feature_level)?;
-
         let strategy = self.choice("STRATEGY", &Strategy::ALL.map(|strategy| (strategy.name(), strategy)))?;
         let profile_interval_ms = self.choice("PROFILE", &PROFILES)?.flatten();
         // The core rejects an interval that is too long.

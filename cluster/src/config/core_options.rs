@@ -1,12 +1,10 @@
 //! The options that a node gives its core, which always uses the keyspace.
 
-use rumormill_core::Options;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
+use rumormill_core::{Options, Protocol};
 
 use super::Config;
 
-/// The keyspace, in the option `feature-level`, in the metric of that name, and on the wire.
-pub(crate) const KEYSPACE_LEVEL: u8 = 2;
 /// Events that the core can queue for one message.
 const CORE_EVENTS: usize = 16_384;
 /// Fits a value of 32 MiB as base64, in addition to the backlog at which the replica task stops taking commands.
@@ -15,22 +13,6 @@ const STAGED_BYTES: usize = 48 << 20;
 const MEMBERS_WITH_EVICTION: usize = 1 << 16;
 /// The number of peer version vectors kept with eviction. Each grows with the number of names.
 const VECTORS_WITH_EVICTION: usize = 64;
-
-/// Parses the value of `feature-level`. The node has to refuse a lower one before it converts its data directory.
-///
-/// # Errors
-/// The value is not that of the keyspace.
-pub fn parse_feature_level(text: &str) -> Result<u8, String> {
-    match text.trim().parse() {
-        Ok(KEYSPACE_LEVEL) => Ok(KEYSPACE_LEVEL),
-        Ok(0 | 1) => {
-            Err("this version always uses the keyspace, which is level 2. Clusters that are held below level 2 must \
-                 switch on 0.1.12 first: restart each node there without this option, and then upgrade"
-                .into())
-        }
-        _ => Err("the only value is 2, which is the default".into()),
-    }
-}
 
 impl Config {
     /// The configured options of the core, with those that the replica task relies on.
@@ -43,7 +25,7 @@ impl Config {
         // The disk is written on another thread, so a steady stream of changes would keep the node silent.
         options.saves_before_sending = false;
 
-        options.feature_level = KEYSPACE_LEVEL;
+        options.protocol = Protocol::Keyspace;
         options.keeps_tombstones = true;
         options.large_entries = true;
         options.huge_values = true;

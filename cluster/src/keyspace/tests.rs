@@ -112,7 +112,7 @@ impl Fixture {
         let mut options = Options::new(Config { events: true, ..Config::default() });
         options.limits = Some(Limits { events, keys: 16_384, values: 16, ..Heap::LIMITS });
         options.raw_events = true;
-        options.feature_level = crate::config::core_options::KEYSPACE_LEVEL;
+        options.protocol = rumormill_core::Protocol::Keyspace;
 
         let clock = Clock::simulated(1 << 50);
         let mut node = Node::<Heap>::with_options(options).unwrap();

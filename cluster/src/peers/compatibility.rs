@@ -11,14 +11,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::PeerManager;
-use crate::config::core_options::KEYSPACE_LEVEL;
 use crate::counts::Count;
 use crate::protocol::Hello;
-use crate::status::{CatchUp, HELD_BACK, ReplicaStatus};
-use crate::transport::{CloseReason, Disconnect, Transport};
+use crate::transport::{Disconnect, Transport};
 
 /// The oldest release that this version replicates with.
-const OLDEST_VERSION: [u64; 3] = [0, 1, 12];
+const OLDEST_VERSION: [u64; 3] = [0, 2, 0];
 /// Two dial backoffs and a handshake. A running member is refused within this time after the start of this node, and
 /// again within this time after each refusal.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(45);
@@ -26,43 +24,26 @@ const REMINDER_INTERVAL: Duration = Duration::from_mins(5);
 /// Further peers are refused and counted, but not reported.
 const REPORTED_MAX: usize = 256;
 
-/// Why a peer is refused.
-pub(super) struct Incompatibility {
-    pub(super) reason: CloseReason,
-    /// The cause and the remedy, with the peer as "it".
-    pub(super) why: String,
-}
-
 /// The three numbers of a version, which may have a suffix such as `-rc.1`.
 fn parse_version(text: &str) -> Option<[u64; 3]> {
     let mut numbers = text.split(['.', '-', '+']).map(|number| number.parse().ok());
     Some([numbers.next()??, numbers.next()??, numbers.next()??])
 }
 
-/// Checks the `Hello` of a connection that is to carry gossip.
-pub(super) fn check(hello: &Hello) -> Result<(), Incompatibility> {
+/// Checks the `Hello` of a connection that is to carry gossip. The error is the cause and the remedy, with the peer as
+/// "it".
+pub(super) fn check(hello: &Hello) -> Result<(), String> {
     // Only the first release states no version.
     let version = hello.version.as_deref().unwrap_or("0.1.0");
-    if parse_version(version).is_none_or(|version| version < OLDEST_VERSION) {
-        let why = format!(
-            "it runs version {}, and this node needs 0.1.12 or later. First do a rolling upgrade to 0.1.12, or stop \
-             all nodes and start them with this version",
-            version.escape_debug()
-        );
-        return Err(Incompatibility { reason: CloseReason::OldVersion, why });
+    if parse_version(version).is_some_and(|version| version >= OLDEST_VERSION) {
+        return Ok(());
     }
 
-    // A peer that allows the keyspace switches to it when this node greets it.
-    let allowed_level = hello.metadata.as_ref().map_or(0, |metadata| metadata.allowed_level);
-    if allowed_level < KEYSPACE_LEVEL {
-        let why = format!(
-            "it allows only feature level {allowed_level}, and this node always uses the keyspace, which is level 2. \
-             Clusters that are held below level 2 must switch on 0.1.12 first: restart that node without its \
-             feature-level option, and with a larger max-message-bytes if its log asks for that"
-        );
-        return Err(Incompatibility { reason: CloseReason::NoKeyspace, why });
-    }
-    Ok(())
+    Err(format!(
+        "it runs version {}, and this node needs 0.2.0 or later. First do a rolling upgrade to 0.2.0, or stop all \
+         nodes and start them with this version",
+        version.escape_debug()
+    ))
 }
 
 #[derive(Debug)]
@@ -119,18 +100,9 @@ impl RefusedPeers {
 
 impl<T: Transport> PeerManager<T> {
     /// Why clients have to wait, if an incompatible peer is the reason.
-    pub(super) fn incompatibility(&self, replica: &ReplicaStatus) -> Option<Arc<str>> {
-        let (name, why) = self.refused.blocker().or_else(|| Some((self.held_back_blocker(replica)?, HELD_BACK)))?;
+    pub(super) fn incompatibility(&self) -> Option<Arc<str>> {
+        let (name, why) = self.refused.blocker()?;
         Some(format!("this node cannot replicate with {name}: {why}").into())
-    }
-
-    /// A member that is [held back](ReplicaStatus::held_back), unless this node serves together with another one.
-    fn held_back_blocker<'a>(&self, replica: &'a ReplicaStatus) -> Option<&'a Arc<str>> {
-        let name = replica.held_back.first()?;
-
-        let replicates = |name: &Arc<str>| self.connections.contains_key(name) && !replica.held_back.contains(name);
-        let serves_with_others = replica.catch_up == CatchUp::Done && self.members.iter().any(replicates);
-        (!serves_with_others).then_some(name)
     }
 
     /// Counts and reports a peer that has failed the [`check`].
@@ -162,10 +134,10 @@ mod tests {
     fn versions_are_compared_by_their_numbers() {
         let is_supported = |text| parse_version(text).is_some_and(|version| version >= OLDEST_VERSION);
 
-        for text in ["0.1.12", "0.1.100", "0.2.0", "0.2.0-rc.1", "1.0.0+build", env!("CARGO_PKG_VERSION")] {
+        for text in ["0.2.0", "0.2.0-rc.1", "0.10.0", "1.0.0+build", env!("CARGO_PKG_VERSION")] {
             assert!(is_supported(text), "{text}");
         }
-        for text in ["0.1.11", "0.1.2", "0.0.99", "0.2", "", "latest", "0.1.99999999999999999999"] {
+        for text in ["0.1.12", "0.1.100", "0.0.99", "0.2", "", "latest", "0.2.99999999999999999999"] {
             assert!(!is_supported(text), "{text}");
         }
     }

@@ -84,8 +84,8 @@ fn is_recent(at: Option<Instant>, within: Duration) -> bool {
 
 /// Whether a node has answered a dial, and will not connect until an operator intervenes.
 fn is_refusal(why: &Disconnect) -> bool {
-    use CloseReason::{NoKeyspace, OldVersion, OtherCluster, OtherClusterName, Stranger};
-    matches!(why, Disconnect::Closed(Stranger | OtherCluster | OtherClusterName | OldVersion | NoKeyspace))
+    use CloseReason::{OldVersion, OtherCluster, OtherClusterName, Stranger};
+    matches!(why, Disconnect::Closed(Stranger | OtherCluster | OtherClusterName | OldVersion))
 }
 
 impl Seed {

@@ -37,12 +37,11 @@ pub(super) struct Link {
     huge: Weak<Instant>,
     /// A message of at least [`SUPPLY_BYTES`] was queued since the last tick.
     pub(super) has_supplied: bool,
-    pub(super) reads_stamps: bool,
 }
 
 impl Link {
     pub(super) fn new(id: u64, queue: mpsc::Sender<Bytes>) -> Self {
-        Self { id, queue, previous: Arc::default(), huge: Weak::new(), has_supplied: false, reads_stamps: false }
+        Self { id, queue, previous: Arc::default(), huge: Weak::new(), has_supplied: false }
     }
 
     pub(super) fn is_transmitting(&self) -> bool {

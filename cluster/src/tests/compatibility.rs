@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::{Cluster, Guest, Node, all_have, in_seconds, key, port, until};
-use crate::clock::Clock;
+use super::{Cluster, Guest, Node, all_have, key, port, until};
 use crate::counts::Count;
-use crate::protocol::{HELLO_BYTES_MAX, Hello, NodeMetadata, decode, encode};
+use crate::protocol::{HELLO_BYTES_MAX, Hello, decode, encode};
 use crate::replica::TEMPORARILY_UNAVAILABLE;
 use crate::test_support::log::Log;
 use crate::transport::{Bytes, CloseReason, Connection as _, Disconnect, Transport as _};
 
 /// Recorded from version 0.1.2, which was started as `n2` with `--join n1@127.0.0.1`.
 const HELLO_OF_0_1_2: &str = r##"#{"entry":{"name":"n2","born":1799144310036034,"revision":0,"addresses":["127.0.0.1:7127"]},"knows_others":false,"knows_you":false,"seen":"127.0.0.1:7117","clock_us":1799144310044524,"members":1,"version":"0.1.2","about":{"ready":false,"labels":{},"text_bytes":65536,"others_take":65536,"allowed_level":1,"revision":1799144310036035,"joining_hops":0,"is_behind":true},"cluster":{"name":null,"ids":[],"merge":false,"missing":[],"found":false,"new":true}}"##;
-const REFUSAL: &str = "cannot replicate with n2: it runs version 0.1.2, and this node needs 0.1.12 or later. First do a \
-                       rolling upgrade to 0.1.12, or stop all nodes and start them with this version";
+const REFUSAL: &str = "cannot replicate with n2: it runs version 0.1.2, and this node needs 0.2.0 or later. First do a \
+                       rolling upgrade to 0.2.0, or stop all nodes and start them with this version";
 const REFUSED: Result<Bytes, Disconnect> = Err(Disconnect::Closed(CloseReason::OldVersion));
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_mins(1);
@@ -61,15 +60,20 @@ async fn an_old_node_cannot_join_and_is_logged_every_five_minutes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hello_without_a_version_is_that_of_the_first_release() {
+async fn the_refusal_names_the_version_of_the_peer() {
     let log = Log::capture();
     let cluster = Cluster::default();
     let _one = cluster.start("n1", &[]);
 
-    let reply = Guest::new(&cluster, key("n2")).greet(old_hello(|hello| hello.version = None)).await;
+    // The newest release that is refused, and the first one, which states no version.
+    for (stated, version) in [(Some("0.1.12"), "0.1.12"), (None, "0.1.0")] {
+        let hello = old_hello(|hello| hello.version = stated.map(Into::into));
 
-    assert_eq!(reply, REFUSED);
-    assert_eq!(log.count("cannot replicate with n2: it runs version 0.1.0"), 1);
+        let reply = Guest::new(&cluster, key("n2")).greet(hello).await;
+
+        assert_eq!(reply, REFUSED);
+        assert_eq!(log.count(&format!("cannot replicate with n2: it runs version {version},")), 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -156,62 +160,4 @@ async fn probes_and_tunnels_need_no_version() {
     let _link = guest.connect(Guest::hello("n2")).await;
     let tunnel = Hello { is_tunnel: true, ..hello };
     assert!(guest.greet(encode(&tunnel).into()).await.is_ok());
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_does_not_serve_beside_a_member_that_holds_the_cluster_below_the_keyspace() {
-    for allowed_level in [0, 1] {
-        let log = Log::capture();
-        let cluster = Cluster::default();
-        let one = cluster.start("n1", &[]);
-        let three = cluster.start("n3", &["n1"]);
-        all_have(&[&one, &three], &["n1", "n3"], &[]).await;
-        let held = old_hello(|hello| {
-            hello.knows_you = true;
-            hello.version = Some("0.1.12".into());
-            hello.metadata = Some(NodeMetadata { allowed_level, ..NodeMetadata::default() }.into());
-        });
-
-        // The other member is ready, but this node has only just started.
-        let reply = Guest::new(&cluster, key("n2")).greet(held).await;
-
-        assert_eq!(reply, Err(Disconnect::Closed(CloseReason::NoKeyspace)));
-        let step = "Clusters that are held below level 2 must switch on 0.1.12 first";
-        until("the node reports the upgrade step", async || reports(&one, step)).await;
-        assert!(log.count(&format!("cannot replicate with n2: it allows only feature level {allowed_level}")) > 0);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_does_not_serve_beside_a_member_that_ignores_its_greetings() {
-    let log = Log::capture();
-    let cluster = Cluster::default();
-    let one = cluster.start_with("n1", &[], |config| config.clock = Clock::simulated(in_seconds(0)));
-    assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
-    let guest = Guest::new(&cluster, key("n2"));
-    let link = guest.connect(Guest::hello("n2")).await;
-    let step = "Clusters that are held below level 2 must switch on 0.1.12 first";
-
-    // Version 0.1.12 keeps sending the plain map while a member that does not allow the keyspace is down.
-    let plain = r#"{"src": "n2", "dest": "n1", "body": {"type": "gossip", "inc": 1, "digest": {"~level@2": 0}}}"#;
-    let send_for = async |seconds| {
-        for _ in 0..seconds {
-            link.send_unreliable(plain.into()).await.unwrap();
-            // A peer that does not read its messages would be disconnected.
-            let _ = timeout(SECOND, async { while link.receive_first(usize::MAX).await.is_ok() {} }).await;
-        }
-    };
-
-    send_for(2).await;
-    assert!(!reports(&one, step), "a peer needs time to switch");
-
-    send_for(10).await;
-    assert!(reports(&one, step));
-    assert_eq!(one.ask(json!({"type": "broadcast", "message": 1})).await["code"], TEMPORARILY_UNAVAILABLE);
-    assert_eq!(log.count("ERROR"), 1);
-
-    let switched = r#"{"src": "n2", "dest": "n1", "body": {"type": "gossip", "inc": [1, 2, 0], "digest": {}}}"#;
-    link.send_unreliable(switched.into()).await.unwrap();
-    sleep(SECOND).await;
-    assert!(!reports(&one, step));
 }

@@ -25,7 +25,6 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::config::Config;
-use crate::config::core_options::KEYSPACE_LEVEL;
 use crate::counts::Count;
 use crate::error::Error;
 use crate::keyspace::Stored;
@@ -202,7 +201,7 @@ impl Guest {
     /// The `Hello` of a process that started at `born`, with its wall clock.
     fn hello_at(name: &str, born: u64, clock_us: Option<u64>) -> Bytes {
         let entry = AddressEntry { name: name.into(), born, revision: 0, addresses: Vec::new() };
-        let metadata = NodeMetadata { allowed_level: KEYSPACE_LEVEL, ..NodeMetadata::default() };
+        let metadata = NodeMetadata::default();
         encode(&Hello {
             entry,
             knows_others: true,

@@ -90,9 +90,7 @@ close_reasons! {
     /// The node has no cluster identity yet, and the peer is not one of its seeds.
     TryingSeeds = 11 "the node is still trying to join through its own seeds",
     /// The peer's version is no longer supported. Such a peer does not know this code, and shows the text that it gets.
-    OldVersion = 12 "the node needs peers of version 0.1.12 or later; first do a rolling upgrade to 0.1.12",
-    /// The peer does not allow the keyspace. It does not know this code either.
-    NoKeyspace = 13 "the node needs peers that allow feature level 2; restart this one without its feature-level option",
+    OldVersion = 12 "the node needs peers of version 0.2.0 or later; first do a rolling upgrade to 0.2.0",
 }
 
 impl CloseReason {

@@ -29,23 +29,6 @@ async fn small_cluster(network: &Network) -> [Node; 3] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_feature_level_is_that_of_the_keyspace() {
-    let network = Network::new();
-    let folder = Folder::new("held");
-
-    for level in [0, 1] {
-        let builder = network.builder("held").data_dir(&folder.0).feature_level(level);
-        let why = builder.start().await.unwrap_err().to_string();
-        assert!(why.contains("held below level 2 must switch on 0.1.12 first"), "{why}");
-    }
-    assert!(!folder.0.exists(), "a refused node should not touch its directory");
-    assert!(network.builder("future").feature_level(3).start().await.is_err());
-
-    let node = joined(network.builder("explicit").feature_level(2)).await;
-    assert_eq!(metric(&node, "feature_level").await, 2);
-}
-
-#[tokio::test(start_paused = true)]
 async fn the_late_write_of_a_crashed_process_does_not_undo_a_confirmed_deletion() {
     let network = Network::new();
     let folder = Folder::new("late-write");

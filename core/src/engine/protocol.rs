@@ -1,7 +1,6 @@
 //! Which protocol a node was created with: the plain map, which is the default, or the keyspace.
 
 use super::Engine;
-use crate::keyspace::engine::supports_keyspace;
 use crate::replicated::Product;
 use crate::storage::{HUGE_ENTRY_BYTES, LARGE_ENTRY_BYTES, LARGE_TEXT_BYTES};
 use crate::wire::gossip::{Lists, Received};
@@ -15,7 +14,7 @@ impl<S: Product> Engine<S> {
 
     /// Whether a message comes from a node with the other protocol, which must not become a member.
     pub(super) fn is_of_other_protocol<'m, L: Lists<'m>>(&self, message: &Received<'m, L>) -> bool {
-        if self.uses_keyspace() { !supports_keyspace(message) } else { message.header.level.is_some() }
+        if self.uses_keyspace() { message.header.keyspace().is_none() } else { message.header.level.is_some() }
     }
 
     /// Whether the map accepts entries that may not fit into a message of the configured size.

@@ -1,7 +1,7 @@
 //! The keyspace: the deletion protocol of the service and the library, and the typed keys that are built on it.
 //!
 //! **A reader of the gossip node can skip this folder.** A member has the keyspace only if it is created on the heap
-//! with [`Options::feature_level`](crate::Options::feature_level) above 0. Otherwise it has the [plain
+//! with [`Protocol::Keyspace`](crate::Protocol::Keyspace). Otherwise it has the [plain
 //! map](crate::plain).
 //!
 //! A dot that a node has seen and does not store is dead. Unlike the plain map, the keyspace can therefore evict

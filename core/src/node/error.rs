@@ -20,7 +20,7 @@ pub enum Rejected {
     /// Gossip arrived from a node outside the cluster. The sender is misconfigured or hostile.
     Stranger,
     /// Gossip arrived from a node with the other protocol: see
-    /// [`Options::feature_level`](crate::Options::feature_level). The two nodes exchange no data until both have the
+    /// [`Protocol`](crate::Protocol). The two nodes exchange no data until both have the
     /// same one, so the driver must report this.
     OtherProtocol,
     /// A request or reply arrived where only gossip is accepted. The sender is faulty or hostile.
@@ -40,7 +40,7 @@ impl Rejected {
             Self::Unanswerable => "it has no valid src or msg_id to reply to",
             Self::Misdelivered => "it is for another node",
             Self::Stranger => "it is a message between nodes, and its sender is no other member of the cluster",
-            Self::OtherProtocol => "its sender has another feature_level; give all members 0, or all 2",
+            Self::OtherProtocol => "its sender has another protocol; give all members the same one",
             Self::NotGossip => "it is not a peer message; only those are accepted here",
             Self::ReplyPending => "the previous line's reply was not polled",
             Self::Recovering => "the node is loading its data",

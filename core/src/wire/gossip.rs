@@ -113,7 +113,7 @@ impl Header<'_> {
         self.encode_gc(out, until);
     }
 
-    /// Writes `inc` as an array, which nodes of earlier versions reject.
+    /// Writes `inc` as an array, which the plain map rejects.
     fn encode_level<W: Sink>(&self, out: &mut Out<'_, W>, level: &LevelHeader) {
         out.raw(b"[");
         out.unsigned(self.incarnation);

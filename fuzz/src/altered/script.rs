@@ -12,7 +12,7 @@
 //! | `*`, `#`, `"`, `&`, `-` | the next message of the first node is altered, see [`crate::edit`] |
 //! | `/` | what follows is done to the message after that |
 
-use rumormill_core::{Change, Operation, Strategy, Value};
+use rumormill_core::{Change, Operation, Protocol, Strategy, Value};
 
 use super::{FIRST, SECOND, value};
 use crate::edit::{Edit, number};
@@ -34,14 +34,15 @@ pub(super) struct Setup {
     pub(super) small: bool,
     /// `mN`: the message size limit, in bytes above the minimum.
     pub(super) message_bytes: usize,
-    /// `v2`: the feature level of the keyspace.
-    pub(super) feature_level: u8,
+    /// `v2`: the keyspace.
+    pub(super) protocol: Protocol,
 }
 
 impl Setup {
     /// Parses the options of a script.
     pub(super) fn of(script: &[u8]) -> Self {
-        let mut setup = Self { strategy: Strategy::Rumor, small: false, message_bytes: 1_000, feature_level: 0 };
+        let mut setup =
+            Self { strategy: Strategy::Rumor, small: false, message_bytes: 1_000, protocol: Protocol::PlainMap };
         let first = script.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let Some(options) = first.strip_prefix(b"!") else { return setup };
 
@@ -51,7 +52,7 @@ impl Setup {
                 b'r' => setup.strategy = Strategy::ALL.get(number as usize).copied().unwrap_or_default(),
                 b's' => setup.small = number == 1,
                 b'm' => setup.message_bytes = number.min(10_000) as usize,
-                b'v' => setup.feature_level = if number <= 2 { number as u8 } else { 0 },
+                b'v' => setup.protocol = if number == 2 { Protocol::Keyspace } else { Protocol::PlainMap },
                 _ => {}
             }
         }

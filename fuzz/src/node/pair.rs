@@ -105,7 +105,7 @@ impl<S: Application> Pair<S> {
         assert_ne!(outcome, Err(Rejected::ReplyPending), "the previous reply should have been polled");
         let after = self.state();
 
-        let is_plain = self.node.member().is_some_and(|member| member.feature_level() == 0);
+        let is_plain = self.node.member().is_some_and(|member| member.protocol() == Protocol::PlainMap);
         let text = String::from_utf8_lossy(line);
         self.may_scan |= is_plain && CAUSES_OF_SCANS.iter().any(|cause| text.contains(cause));
 
@@ -126,7 +126,7 @@ impl<S: Application> Pair<S> {
         }
 
         // A line never runs the keyspace's timers, because its reply may refer to a value that they remove.
-        let has_keyspace = self.node.member().is_some_and(|member| member.feature_level() > 0);
+        let has_keyspace = self.node.member().is_some_and(|member| member.protocol() == Protocol::Keyspace);
         let is_due =
             self.node.poll_timeout().is_some_and(|wakeup| wakeup.why == Timer::Incarnation && wakeup.at <= now.at);
         if has_keyspace && is_due {

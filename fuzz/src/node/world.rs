@@ -60,7 +60,7 @@ impl<S: Application> World<S> {
         };
         let mut options = Options::new(config);
         options.limits = Some(limits);
-        options.feature_level = setup.feature_level;
+        options.protocol = setup.protocol;
         // Fixed storage has neither, and its twin on the heap has to behave the same.
         options.keeps_tombstones = S::ADJUSTABLE;
         options.store_headroom = S::ADJUSTABLE;

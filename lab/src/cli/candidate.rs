@@ -46,7 +46,7 @@ pub(super) fn select(options: &Selection<'_>, mut settings: Settings) -> Result<
     let (mut name, mut program) = match options.bin {
         None if settings.workload == Workload::Kafka => built_in(&settings, options.args)?,
         None => {
-            let config = node_options(options.args)?.config();
+            let config = node_options(options.args)?.shared.config();
             settings = options.run.with_node(settings, &config)?;
             tuning = Tuning::of(&config);
             built_in(&settings, options.args)?
@@ -59,7 +59,7 @@ pub(super) fn select(options: &Selection<'_>, mut settings: Settings) -> Result<
 
     // Some nodes may run other options or another program.
     for (node, args) in node_for(&options.run.node_for, options.args, settings.nodes)? {
-        settings = options.run.with_node(settings, &node_options(&args)?.config())?;
+        settings = options.run.with_node(settings, &node_options(&args)?.shared.config())?;
         let (_, other) = built_in(&settings, &args)?;
         program.others.push((node, other));
     }

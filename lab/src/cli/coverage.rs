@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use clap::Args;
-use rumormill_core::Strategy;
+use rumormill_core::{Protocol, Strategy};
 
 use super::answer::{announce, present};
 use super::interrupt;
@@ -88,7 +88,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
             "--{name} after `--` would have no effect, because each measurement sets it. Leave it out"
         ));
     }
-    if program.has_keyspace || program.adaptive_interval {
+    if program.protocol == Protocol::Keyspace || program.adaptive_interval {
         return Err("the spread of a value is measured only with the plain map and a fixed interval; leave out \
                     --feature-level and --profile adaptive"
             .to_owned());

@@ -3,10 +3,10 @@
 use rumormill_core::causality::{Arg, Dot};
 use rumormill_core::replicated::LwwMap;
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Node};
+use rumormill_core::{Member, Node, Protocol};
 
 /// Compares a node that has just recovered from its disk with the crashed one, and describes each violation.
-pub(super) fn violations(dead: &Node<Heap>, recovered: &Member<Heap>, has_keyspace: bool) -> Vec<String> {
+pub(super) fn violations(dead: &Node<Heap>, recovered: &Member<Heap>, protocol: Protocol) -> Vec<String> {
     let Some(dead) = dead.member() else { return Vec::new() };
     let mut broken = Vec::new();
     if recovered.incarnation() <= dead.incarnation() && dead.is_incarnation_saved() {
@@ -30,7 +30,7 @@ pub(super) fn violations(dead: &Node<Heap>, recovered: &Member<Heap>, has_keyspa
         broken.push(format!("it made {} changes, and its disk has {frontier}", row.frontier));
     }
     // With the keyspace, every start begins a new epoch.
-    if !has_keyspace && frontier > 0 && after.own_row() != Some(kept) {
+    if protocol == Protocol::PlainMap && frontier > 0 && after.own_row() != Some(kept) {
         broken.push("it writes in a different epoch".to_owned());
     }
 

@@ -2,7 +2,7 @@
 //! plain map, and find none with the keyspace, where they excuse a deletion that has died with its last holder.
 
 use rumormill_core::storage::Limits;
-use rumormill_core::{Config, Strategy};
+use rumormill_core::{Config, Protocol, Strategy};
 
 use crate::bench::Bench;
 use crate::fault::parse_schedule;
@@ -15,12 +15,10 @@ use crate::sim::{self, Program, Tombstones};
 
 const MEMBER_DOWN: &str = include_str!("../../examples/member-down.schedule");
 const OLD_DISK: &str = include_str!("../../examples/old-disk.schedule");
-const PLAIN_MAP: bool = false;
-const KEYSPACE: bool = true;
 const LATENCY_MS: u64 = 100;
 
 /// Returns the findings that make the run invalid or unknown, each with the name of its checker.
-fn findings(schedule: &str, keys: usize, has_keyspace: bool, strategy: Strategy) -> String {
+fn findings(schedule: &str, keys: usize, protocol: Protocol, strategy: Strategy) -> String {
     let settings = Settings {
         workload: Workload::Churn,
         nodes: 3,
@@ -37,7 +35,7 @@ fn findings(schedule: &str, keys: usize, has_keyspace: bool, strategy: Strategy)
     let config = Config { workload: Some(settings.workload.of_node()), strategy, ..Config::default() };
     let limits = Some(Limits { keys, ..sim::limits_for(&settings) });
 
-    let done = sim::run(settings, &Program { config, limits, has_keyspace, ..Program::default() }).unwrap();
+    let done = sim::run(settings, &Program { config, limits, protocol, ..Program::default() }).unwrap();
 
     let findings = judge::judge(&done.settings, &done.history, &done.trace).findings;
     let failed = findings.iter().filter(|finding| finding.validity != Validity::Valid);
@@ -47,20 +45,20 @@ fn findings(schedule: &str, keys: usize, has_keyspace: bool, strategy: Strategy)
 #[test]
 fn down_member_fills_the_store_only_beyond_the_space_of_tombstones_in_the_plain_map() {
     for strategy in Strategy::ALL {
-        assert_eq!(findings(MEMBER_DOWN, 128, PLAIN_MAP, strategy), "", "{strategy:?}");
+        assert_eq!(findings(MEMBER_DOWN, 128, Protocol::PlainMap, strategy), "", "{strategy:?}");
 
-        let plain = findings(MEMBER_DOWN, 48, PLAIN_MAP, strategy);
+        let plain = findings(MEMBER_DOWN, 48, Protocol::PlainMap, strategy);
         assert!(plain.contains("capacity: A full store rejected"), "{strategy:?}: {plain}");
-        assert_eq!(findings(MEMBER_DOWN, 48, KEYSPACE, strategy), "", "{strategy:?}");
+        assert_eq!(findings(MEMBER_DOWN, 48, Protocol::Keyspace, strategy), "", "{strategy:?}");
     }
 }
 
 #[test]
 fn old_disk_loses_changes_only_in_the_plain_map() {
     for strategy in Strategy::ALL {
-        let plain = findings(OLD_DISK, 1_024, PLAIN_MAP, strategy);
+        let plain = findings(OLD_DISK, 1_024, Protocol::PlainMap, strategy);
         assert!(plain.contains("lww: The latest write did not win"), "{strategy:?}: {plain}");
-        assert_eq!(findings(OLD_DISK, 1_024, KEYSPACE, strategy), "", "{strategy:?}");
+        assert_eq!(findings(OLD_DISK, 1_024, Protocol::Keyspace, strategy), "", "{strategy:?}");
     }
 }
 
@@ -92,7 +90,7 @@ fn deletion_is_undone(lives_ms: u64, tombstones: Tombstones) -> bool {
         Request { at_us: 3 * SECOND / 2, client: 1, node: 1, call: Call::Write { key: 1, value: 8 } },
     ];
     let config = Config { workload: Some(settings.workload.of_node()), ..Config::default() };
-    let program = Program { config, has_keyspace: true, ..Program::default() };
+    let program = Program { config, protocol: Protocol::Keyspace, ..Program::default() };
 
     let done = sim::simulate_with(Bench::repeating(settings, requests), &program, tombstones).unwrap();
 

@@ -1,8 +1,8 @@
 //! Simulates the built-in node under every fault that the lab supports.
 
 use clap::ValueEnum as _;
-use rumormill_core::Config;
 use rumormill_core::storage::Limits;
+use rumormill_core::{Config, Protocol};
 
 use super::scale::seeds;
 use crate::history::{Answer, Outcome, Phase};
@@ -425,7 +425,7 @@ fn small_store_with_a_disk_evicts_with_every_seed() {
         let (_, judgement) = run_with(churn, |program| {
             program.config.strategy = rumormill_core::Strategy::Relay;
             program.config.gossip_interval_ms = Some(900);
-            program.has_keyspace = true;
+            program.protocol = Protocol::Keyspace;
             program.limits = Some(limits);
         });
         assert!(!wrong(&judgement).contains(&"capacity"), "seed {seed}: {:#?}", judgement.findings);

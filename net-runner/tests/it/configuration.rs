@@ -34,9 +34,7 @@ fn a_wrong_option_exits_with_2() {
         ("tls-cert-file = 'both.pem'", "requires --tls-key-file"),
         ("tls-key-file = 'both.pem'", "requires --tls-cert-file"),
         ("label = 'zone'", "--label"),
-        ("feature-level = 0\ndata-dir = 'held'", "held below level 2 must switch on 0.1.12 first"),
-        ("feature-level = 1\ndata-dir = 'held'", "held below level 2 must switch on 0.1.12 first"),
-        ("feature-level = 3", "the only value is 2"),
+        ("feature-level = 2\ndata-dir = 'refused'", "feature-level"),
         ("data-dir = 'a'\ndata_dir = 'b'", "sets data-dir twice"),
         ("tokens-file = 'missing'", "No such file"),
         ("max-text-bytes = 99999999", "max-text-bytes"),
@@ -50,8 +48,7 @@ fn a_wrong_option_exits_with_2() {
         assert!(code == Some(2) && log.contains(part), "{config}: {code:?} {log}");
     }
 
-    assert!(!exists(&folder.at("held")), "a refused node should not touch its directory");
-    assert_eq!(start(&folder, "feature-level = 2", &[]).0, None);
+    assert!(!exists(&folder.at("refused")), "a refused node should not touch its directory");
 
     // The certificate and the key may come from different sources, so this gets as far as reading them.
     let (code, log) = start(&folder, "tls-cert-file = 'a.pem'", &[("RUMORMILL_TLS_KEY_FILE", "a.key")]);

@@ -185,7 +185,6 @@ fn effective_options_are_shown_with_their_origin() {
     assert_eq!(option("max-values"), is("1048576", "default"));
     assert_eq!(option("strategy"), is("relay", "default"));
     assert_eq!(option("gossip-interval-ms"), is("adaptive", "default"));
-    assert_eq!(option("feature-level"), is("2", "default"));
     assert_eq!(option("max-memory"), is("1 GiB", "default"));
     for unset in ["forget-after", "tokens-file", "workload", "socket"] {
         assert_eq!(option(unset), is("none", "default"), "{unset}");

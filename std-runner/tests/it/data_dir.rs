@@ -474,7 +474,7 @@ fn a_peer_with_the_other_protocol_is_logged_as_an_error_with_the_upgrade_step() 
 
         let log = node.finish().stderr;
         let error = log.lines().find(|line| line.contains("ERROR")).unwrap_or_else(|| panic!("{log}"));
-        assert!(error.contains("--feature-level 2") && error.contains("on 0.1.12 first"), "{error}");
+        assert!(error.contains("--feature-level 2") && error.contains("to 0.2.0 first"), "{error}");
     }
 }
 

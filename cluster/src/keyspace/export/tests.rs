@@ -12,8 +12,8 @@ use tokio::sync::broadcast;
 use super::record::{Frame, Record};
 use super::*;
 use crate::clock::Clock;
-use crate::config::core_options::KEYSPACE_LEVEL;
 use crate::keyspace::{Index, Keyspace};
+use rumormill_core::Protocol;
 
 /// The core's queue overflows beyond this many events.
 const EVENTS: usize = 4_096;
@@ -78,7 +78,7 @@ impl Fixture {
         options.raw_events = true;
         options.large_entries = true;
         options.huge_values = true;
-        options.feature_level = KEYSPACE_LEVEL;
+        options.protocol = Protocol::Keyspace;
 
         let clock = Clock::simulated(START_US);
         let mut node = Node::<Heap>::with_options(options).unwrap();

@@ -63,7 +63,7 @@ pub(crate) use merge::{ChunkSize, SkipNotes};
 use peers::{Peer, Peers};
 use probe::Outbox;
 use resync::Resync;
-pub(crate) use screen::{Disposition, supports_keyspace};
+pub(crate) use screen::Disposition;
 pub(crate) use transactions::Transactions;
 #[cfg(feature = "alloc")]
 pub(crate) use typed::Untyped;
@@ -71,9 +71,6 @@ pub use unconfirmed::Unconfirmed;
 pub(crate) use unconfirmed::{text_bytes, text_len};
 use uptime::Uptime;
 use wall_clocks::WallClocks;
-
-/// The number of the keyspace in [`Options::feature_level`](crate::Options::feature_level) and on the wire.
-pub const FEATURE_LEVEL_MAX: u8 = 2;
 
 const NEVER: Instant = Instant::from_micros(u64::MAX);
 /// Maximum number of entries that one timer step expires or frees. It is below the default capacity of the event queue.

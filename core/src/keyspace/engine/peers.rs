@@ -12,7 +12,6 @@
 //! number, and is done when the number of the last completed one has reached it.
 
 use super::handover::{ReceivedRequest, SentRequest};
-use super::screen::Greetings;
 use crate::causality::Sum;
 use crate::gossip::Gossip;
 use crate::id::{Members, NodeIndex};
@@ -119,9 +118,6 @@ pub(super) struct Peer {
     /// reset.
     incarnation: Option<u64>,
 
-    /// Present from the first greeting until the peer has switched: see `screen.rs`.
-    pub(super) greetings: Option<Greetings>,
-
     // Deadlines: `wall_clocks.rs` and `uptime.rs`.
     /// The peer's wall clock minus this node's monotonic clock.
     pub(super) wall_offset_us: Option<i64>,
@@ -161,7 +157,6 @@ impl Peer {
         Self {
             node,
             incarnation,
-            greetings: None,
             wall_offset_us: None,
             renewals: Renewals::Unknown,
             check_in: CheckInState::default(),

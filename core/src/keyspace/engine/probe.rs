@@ -6,7 +6,6 @@
 //! | `CheckIn` | the sender's frontiers | `Confirm`, or `Behind` if the receiver has not reached them |
 //! | `Holdings` | the dots that the sender stores | `Dead`, or `DeadSoFar` if the receiver may have missed deletions |
 //! | `Holes` | the sender's holes | `Fates` |
-//! | `Hello` | nothing; it makes a node of version 0.1.12 switch to the keyspace | gossip |
 //!
 //! The format has no fields for some of this content, so a probe borrows those of gossip:
 //!
@@ -23,9 +22,9 @@ use super::inquiry::write_fates;
 use super::ranges::{
     Cursor, ForeignDot, PAGE_ENTRIES, PAGE_RANGES, RangeWriter, find_row, row_name, visit_dead, visit_ranges,
 };
-use super::{Context, Engine, FEATURE_LEVEL_MAX};
+use super::{Context, Engine};
 use crate::causality::Range;
-use crate::header::{Header, LevelHeader, Probe, ProbeKind};
+use crate::header::{Header, KEYSPACE_LEVEL, LevelHeader, Probe, ProbeKind};
 use crate::id::{NodeIndex, mix};
 use crate::output::{Sink, SinkFull};
 use crate::replicated::Product;
@@ -111,8 +110,6 @@ impl<S: Product> Context<'_, S> {
     ) {
         let causality = &self.replica.causality;
         match kind {
-            // A peer of version 0.1.12 has just switched, and may have dropped messages before.
-            ProbeKind::Hello => self.gossip.copy_to_one(from),
             ProbeKind::Behind | ProbeKind::Fates => {}
             ProbeKind::CheckIn => {
                 let is_applied = |(name, frontier)| {
@@ -205,7 +202,7 @@ impl<S: Product> Context<'_, S> {
                     }
                 }
             }
-            ProbeKind::Hello | ProbeKind::Behind | ProbeKind::Holdings | ProbeKind::Holes => {}
+            ProbeKind::Behind | ProbeKind::Holdings | ProbeKind::Holes => {}
         }
         digest.end();
     }
@@ -271,7 +268,7 @@ impl<S: Product> Engine<S> {
     /// The fields that the keyspace adds to a header; `None` with the plain map.
     pub(crate) fn keyspace_header(&self, probe: Option<Probe>, now: Now) -> Option<LevelHeader> {
         let wall_ms = now.wall_us.unwrap_or(0) / 1_000;
-        self.uses_keyspace().then_some(LevelHeader { level: FEATURE_LEVEL_MAX, wall_ms, probe })
+        self.uses_keyspace().then_some(LevelHeader { level: KEYSPACE_LEVEL, wall_ms, probe })
     }
 
     /// The receiver of the next probe, if one waits.

@@ -1,17 +1,18 @@
 //! Whether a member has the keyspace, and what only the keyspace can report.
 
 use crate::client::Application;
+use crate::config::Protocol;
 use crate::id::Value;
-use crate::keyspace::engine::{DeletionStats, FEATURE_LEVEL_MAX};
+use crate::keyspace::engine::DeletionStats;
 use crate::node::Member;
 use crate::time::Instant;
 
 /// # The keyspace
 impl<S: Application> Member<S> {
-    /// 2 with the keyspace, and 0 with the plain map. See [`Options::feature_level`](crate::Options::feature_level).
+    /// The protocol in use, which is the plain map with fixed storage.
     #[must_use]
-    pub fn feature_level(&self) -> u8 {
-        if self.engine.uses_keyspace() { FEATURE_LEVEL_MAX } else { 0 }
+    pub fn protocol(&self) -> Protocol {
+        if self.engine.uses_keyspace() { Protocol::Keyspace } else { Protocol::PlainMap }
     }
 
     /// The milliseconds until a key expires. `None` if the key does not exist or has no TTL, and with the plain map.

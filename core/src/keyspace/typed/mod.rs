@@ -1,7 +1,7 @@
 //! Typed keys: binary-safe strings, counters, hashes, sets and sorted sets, each with an optional deadline.
 //!
 //! Read them through [`ServiceApi::keys`](crate::ServiceApi::keys), and write them in a [`Transaction`] through
-//! [`ServiceApi::transact`](crate::ServiceApi::transact). Writes need [the keyspace](crate::Options::feature_level).
+//! [`ServiceApi::transact`](crate::ServiceApi::transact). Writes need [the keyspace](crate::Protocol::Keyspace).
 //! The plain keys of the store are the strings of database 0.
 //!
 //! Everything is an entry of the last-writer-wins map. A *generation* is one lifetime of a key. Setting a string starts

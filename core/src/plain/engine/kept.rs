@@ -9,7 +9,7 @@ use crate::time::Instant;
 
 /// The space by which the map's tables exceed its capacities, if the node has the plain map and keeps tombstones.
 pub(crate) fn kept_space<S: Storage>(options: &Options) -> Option<Space> {
-    let keeps_tombstones = S::ADJUSTABLE && options.keeps_tombstones && options.feature_level == 0;
+    let keeps_tombstones = S::ADJUSTABLE && options.keeps_tombstones && !options.uses_keyspace::<S>();
     keeps_tombstones.then(|| Space::for_kept_tombstones(&options.limits.unwrap_or(S::LIMITS)))
 }
 

@@ -36,12 +36,10 @@ mod flag {
     pub(super) const NO_ROW: u32 = 1 << 10;
     pub(super) const FLOOR: u32 = 1 << 11;
     pub(super) const CUT: u32 = 1 << 12;
-    /// An epoch follows the number of the round. Only version 0.1.12 sends it, and it is skipped.
-    pub(super) const EPOCH: u32 = 1 << 13;
     pub(super) const REACHED: u32 = 1 << 14;
     pub(super) const LEVEL: u32 = 1 << 15;
-    /// All known flags. A message with any other flag comes from a later version.
-    pub(super) const KNOWN: u32 = (1 << 16) - 1;
+    /// All known flags. A message with any other flag comes from another version.
+    pub(super) const KNOWN: u32 = ((1 << 16) - 1) & !(1 << 13);
 }
 
 /// Codes that appear where a row name is expected.

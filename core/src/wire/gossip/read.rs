@@ -339,12 +339,10 @@ fn parse_sum(token: Token<'_>) -> Option<Sum> {
 /// Parses `round[:members]`.
 fn parse_gc_round(token: Token<'_>) -> Option<GcRound<'_>> {
     let text = core::str::from_utf8(as_text(token)?.raw()).ok()?;
-    let (numbers, reached) = match split_at_byte(text, b':') {
-        Some((numbers, digits)) => (numbers, Holders::Listed(Digits::Text(digits))),
+    let (round, reached) = match split_at_byte(text, b':') {
+        Some((round, digits)) => (round, Holders::Listed(Digits::Text(digits))),
         None => (text, Holders::Sender),
     };
-    // Version 0.1.12 can append its epoch.
-    let round = split_at_byte(numbers, b'@').map_or(numbers, |(round, _epoch)| round);
 
     // Parsed as `u64`, so that devices do not link a second parser.
     let round = round.parse::<u64>().ok()?.try_into().ok()?;

@@ -182,7 +182,7 @@ fn messages() -> impl Strategy<Value = Owned> {
     let data = prop::collection::vec((id(), 0..=INCARNATION_MAX, 0_u64..1 << 60, entries), 0..3);
     let lists = (numbers(INCARNATION_MAX), numbers(1 << 61), data);
 
-    let probe = (1_u64..=7, some_u32()).prop_map(|(code, id)| Probe { kind: ProbeKind::of(code).unwrap(), id });
+    let probe = (2_u64..=7, some_u32()).prop_map(|(code, id)| Probe { kind: ProbeKind::of(code).unwrap(), id });
     let level = (1..=u8::MAX, 0_u64..1 << 50, prop::option::of(probe));
     let level = prop::option::of(level.prop_map(|(level, wall_ms, probe)| LevelHeader { level, wall_ms, probe }));
 

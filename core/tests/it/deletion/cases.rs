@@ -14,7 +14,7 @@ fn pair(strategy: Strategy, protocol: Protocol, keys: usize) -> Sim {
     let mut options = Options::new(Config { strategy, max_message_bytes: 2_048, ..Config::default() });
     options.limits = Some(Limits { keys, text_bytes: 64, payload_bytes: 256, ..limits(2) });
     options.keeps_tombstones = false;
-    options.feature_level = protocol.feature_level();
+    options.protocol = protocol;
 
     let mut sim = Sim::with_options(2, 1, CALM, options);
     sim.run_for_ms(40_000);

@@ -20,21 +20,14 @@ fn service() -> Options {
     options
 }
 
-/// A quiescent cluster whose nodes are in the given sites. The nodes in `released` have no mesh polls, like 0.1.2.
-fn cluster(sites: &[u64], released: &[usize], seed: u64, mut options: Options) -> Sim {
+/// A quiescent cluster whose nodes are in the given sites.
+fn cluster(sites: &[u64], seed: u64, mut options: Options) -> Sim {
     let nodes = sites.len();
     options.limits = Some(Limits { values: 1 << 16, dense_values: 1 << 16, ..limits(nodes) });
     let mut sim = Sim::with_options(nodes, seed, Links { delay: Delay::Constant(LOCAL_US), ..CALM }, options);
 
     let extra_us = |from: usize, to: usize| if sites[from] == sites[to] { 0 } else { LINK_US };
     for at in 0..nodes {
-        if released.contains(&at) {
-            let mut options = options;
-            options.adaptive_interval = false;
-            options.fast_transfers = false;
-            options.config.gossip_interval_ms = Some(8);
-            sim.start_with(at, options);
-        }
         for to in 0..nodes {
             sim.set_extra_delay(at, to, extra_us(at, to));
         }
@@ -129,7 +122,7 @@ fn a_node_without_writers_is_reached_through_a_third_node() {
     let mut fixed = Options::new(lan);
     fixed.fast_transfers = true;
     for (options, writer, count) in [(service(), 0, 1), (service(), 1, 1), (service(), 0, 300), (fixed, 0, 1)] {
-        let mut sim = cluster(&[0; 3], &[], 1, options);
+        let mut sim = cluster(&[0; 3], 1, options);
         keep_links(&mut sim, &[(0, 1), (1, 2)]);
 
         let slowest_ms = slowest_write_ms(&mut sim, &[writer], count, &[0, 1, 2]);
@@ -144,7 +137,7 @@ fn writes_cross_every_connected_network_in_time() {
         let mut rng = Rng::new(seed);
         let nodes = 3 + rng.below(5) as usize;
         let sites: Vec<u64> = (0..nodes).map(|_| rng.below(1 + seed % 3)).collect();
-        let mut sim = cluster(&sites, &[], seed, service());
+        let mut sim = cluster(&sites, seed, service());
         let all: Vec<usize> = (0..nodes).collect();
 
         // Rotates the relay role.
@@ -176,23 +169,8 @@ fn writes_cross_every_connected_network_in_time() {
 }
 
 #[test]
-fn released_nodes_can_be_at_both_ends_of_a_path() {
-    for (released, writer) in [(&[0][..], 0), (&[3], 0), (&[0, 3], 0), (&[0, 3], 3), (&[0, 3], 1)] {
-        for count in [1, 240] {
-            let mut sim = cluster(&[0; 4], released, 1, service());
-            keep_links(&mut sim, &[(0, 1), (1, 2), (2, 3)]);
-            slowest_write_ms(&mut sim, &[writer], count, &[0, 1, 2, 3]);
-
-            sim.heal();
-            sim.fall_silent(120_000);
-            sim.assert_equal_states();
-        }
-    }
-}
-
-#[test]
 fn a_large_cluster_reaches_a_node_through_its_only_link() {
-    let mut sim = cluster(&[0; 25], &[], 1, service());
+    let mut sim = cluster(&[0; 25], 1, service());
 
     sim.partition(&[20]);
     sim.cuts_mut().remove(20, 21);
@@ -205,7 +183,7 @@ fn a_large_cluster_reaches_a_node_through_its_only_link() {
 fn polls_stop_under_load_when_the_links_recover() {
     let all = [0, 1, 2, 3, 4];
     let load = |sim: &mut Sim| _ = slowest_write_ms(sim, &all, 200, &all);
-    let mut sim = cluster(&[0; 5], &[], 1, service());
+    let mut sim = cluster(&[0; 5], 1, service());
     let before = messages_during(&mut sim, load);
 
     keep_links(&mut sim, &[(0, 1), (1, 2), (2, 3), (3, 4)]);
@@ -223,7 +201,7 @@ fn a_dead_member_causes_bounded_traffic() {
     for nodes in [5, 25] {
         let live: Vec<usize> = (0..nodes - 1).collect();
         let load = |sim: &mut Sim| _ = slowest_write_ms(sim, &live, 200, &live);
-        let mut sim = cluster(&vec![0; nodes], &[], 1, service());
+        let mut sim = cluster(&vec![0; nodes], 1, service());
         let healthy = messages_during(&mut sim, load);
 
         sim.partition(&[nodes - 1]);
@@ -244,7 +222,7 @@ fn a_dead_member_causes_bounded_traffic() {
 fn writes_are_fast_again_ten_seconds_after_all_nodes_have_stuttered() {
     const NODES: usize = 16;
     for_seeds(sample(3), |seed| {
-        let mut sim = cluster(&[0; NODES], &[], seed, service());
+        let mut sim = cluster(&[0; NODES], seed, service());
         let mut rng = Rng::new(seed);
 
         // As in the service, members have membership entries. A new relay then sends silent ones a notice.

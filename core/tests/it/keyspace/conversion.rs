@@ -5,14 +5,14 @@ use super::*;
 /// Three nodes with the plain map.
 fn plain(strategy: Strategy, form: Form) -> Sim {
     let mut options = options(strategy, 100);
-    options.feature_level = 0;
+    options.protocol = Protocol::PlainMap;
     let mut sim = Sim::start(Setup { nodes: vec![options; 3], form, ..Setup::default() });
     sim.fall_silent(60_000);
     sim
 }
 
 fn convert(sim: &mut Sim, at: usize) {
-    sim.options[at].feature_level = FEATURE_LEVEL_MAX;
+    sim.options[at].protocol = Protocol::Keyspace;
     sim.restart(at);
 }
 
@@ -52,7 +52,7 @@ fn members_that_convert_different_logs_converge() {
 
 /// Reads a node's disk with the plain map.
 fn read_as_plain_map(disk: &Disk, mut options: Options) -> Result<(), RecoveryError> {
-    options.feature_level = 0;
+    options.protocol = Protocol::PlainMap;
     let mut node = Node::<Heap>::with_options(options).unwrap();
     let mut recovery = node.recover("n0", ["n0", "n1", "n2"]).unwrap();
     disk.batches().try_for_each(|(number, batch)| recovery.read(number, batch))
@@ -83,7 +83,7 @@ fn a_crash_at_any_step_of_the_conversion_loses_no_key_and_no_ttl() {
     // Small batches make the converting checkpoint span many of them.
     let mut options = options(Strategy::Rumor, 100);
     options.limits = options.limits.map(|limits| Limits { staged_bytes: 600, ..limits });
-    options.feature_level = 0;
+    options.protocol = Protocol::PlainMap;
 
     let mut crashes_in_checkpoint = 0;
     for steps in 0..30 {
@@ -120,11 +120,13 @@ fn a_crash_at_any_step_of_the_conversion_loses_no_key_and_no_ttl() {
 
 #[test]
 fn members_with_different_protocols_reject_each_others_messages() {
-    for protocol in Protocol::ALL {
+    for (protocol, other_protocol) in
+        [(Protocol::PlainMap, Protocol::Keyspace), (Protocol::Keyspace, Protocol::PlainMap)]
+    {
         let mut other = options(Strategy::Rumor, 100);
-        other.feature_level = FEATURE_LEVEL_MAX - protocol.feature_level();
+        other.protocol = other_protocol;
         let mut own = other;
-        own.feature_level = protocol.feature_level();
+        own.protocol = protocol;
         let mut sim = Sim::start(Setup { nodes: vec![own, other], ..Setup::default() });
 
         let messages = sim.record_messages(1, 0, |sim| {
@@ -139,35 +141,18 @@ fn members_with_different_protocols_reject_each_others_messages() {
 }
 
 #[test]
-fn a_node_of_version_0_1_12_is_greeted_only_if_it_allows_the_keyspace() {
+fn a_message_with_an_unknown_level_is_of_another_protocol() {
     let mut sim = Sim::start(Setup { nodes: vec![options(Strategy::Rumor, 100); 2], ..Setup::default() });
     sim.warm_up();
     let incarnation = sim.member(1).incarnation() + 1;
     sim.crash(1);
 
-    // These are the fields with which that version starts, by the level in force and the one that it allows.
-    let mut receive = |inc: String, digest: &str| {
-        let line =
-            format!(r#"{{"src":"n1","dest":"n0","body":{{"type":"gossip","inc":{inc},"digest":{{{digest}}}}}}}"#);
-        sim.run_for_ms(1_000);
-        let mut handled = Ok(None);
-        let answers = sim.record_messages(0, 1, |sim| handled = sim.deliver(0, line.as_bytes()));
+    for (level, expected) in [(1, Err(Rejected::OtherProtocol)), (2, Ok(())), (3, Err(Rejected::OtherProtocol))] {
+        let body = format!(r#"{{"type":"gossip","inc":[{incarnation},{level},0],"digest":{{}}}}"#);
+        let line = format!(r#"{{"src":"n1","dest":"n0","body":{body}}}"#);
 
-        // The fourth number is the kind of a probe, and 1 is a hello.
-        let is_greeted = answers.iter().any(|answer| answer["body"]["inc"][3] == 1);
-        (handled.map(drop), is_greeted)
-    };
-    let at_level_0 = || incarnation.to_string();
-    let at_level_1 = || format!("[{incarnation},1,0]");
-
-    assert_eq!(receive(at_level_0(), r#""~level@1":0,"~level@2":0"#), (Ok(()), true));
-    assert_eq!(receive(at_level_1(), r#""~level@2":0"#), (Ok(()), true));
-    assert_eq!(receive(at_level_0(), r#""~level@1":0"#), (Err(Rejected::OtherProtocol), false));
-    assert_eq!(receive(at_level_1(), ""), (Err(Rejected::OtherProtocol), false));
-
-    // The messages are a second apart, so by the last of these the peer has ignored its greetings for over 5 s.
-    let [.., (handled, _)] = [(); 3].map(|()| receive(at_level_1(), r#""~level@2":0"#));
-    assert_eq!(handled, Err(Rejected::OtherProtocol));
+        assert_eq!(sim.deliver(0, line.as_bytes()).map(drop), expected, "level {level}");
+    }
 }
 
 #[test]
@@ -175,7 +160,7 @@ fn the_member_list_at_the_start_is_limited_with_either_protocol() {
     for protocol in Protocol::ALL {
         let mut options = options(Strategy::Rumor, 100);
         options.limits = options.limits.map(|limits| Limits { nodes: 2, ..limits });
-        options.feature_level = protocol.feature_level();
+        options.protocol = protocol;
         let ids = ["n0", "n1", "n2"];
         let now = Now::monotonic_ms(0);
         let too_many = Some(rumormill_core::JoinError::TooManyNodes { max: 2 });
@@ -242,7 +227,7 @@ fn converted_with_a_lasting_gap(strategy: Strategy, write: fn(&mut Sim)) -> Sim 
     sim.heal();
     convert(&mut sim, 1);
     for at in [0, 2] {
-        sim.options[at].feature_level = FEATURE_LEVEL_MAX;
+        sim.options[at].protocol = Protocol::Keyspace;
         sim.restore(at, empty_disk(2));
     }
     sim.warm_up();

@@ -1,7 +1,9 @@
 //! Keys and values beyond `Limits::text_bytes`, which need `Options::large_entries` and the keyspace.
 
 use rumormill_core::storage::{LARGE_ENTRY_BYTES, LARGE_TEXT_BYTES, Limits};
-use rumormill_core::{Change, Operation, OperationErrorKind, Options, ServiceApi as _, Strategy, UpdateError, Value};
+use rumormill_core::{
+    Change, Operation, OperationErrorKind, Options, Protocol, ServiceApi as _, Strategy, UpdateError, Value,
+};
 use rumormill_sim::Links;
 
 use super::{Form, LAN, Setup, Sim, min_message_bytes, options};
@@ -79,7 +81,7 @@ fn only_an_entry_that_does_not_fit_makes_a_message_longer() {
 #[test]
 fn a_lower_limit_for_clients_does_not_make_messages_too_long() {
     let mut options = options(Strategy::Relay, 1_000);
-    options.feature_level = 0;
+    options.protocol = Protocol::PlainMap;
     options.config.max_message_bytes = 6_000;
     options.limits = options.limits.map(|limits| Limits { text_bytes: 2_000, ..limits });
     let mut sim = Sim::start(Setup { nodes: vec![options; 2], form: Form::Compact, ..Setup::default() });
@@ -98,7 +100,7 @@ fn a_lower_limit_for_clients_does_not_make_messages_too_long() {
 #[test]
 fn clients_the_set_and_the_plain_map_keep_the_configured_limit() {
     let mut members = vec![large(Strategy::Relay); 2];
-    members[1].feature_level = 0;
+    members[1].protocol = Protocol::PlainMap;
     let mut sim = Sim::start(Setup { nodes: members, form: Form::Compact, ..Setup::default() });
 
     let long = "x".repeat(97);

@@ -197,7 +197,7 @@ fn a_node_catches_up_over_short_lossy_messages_under_load() {
             let mut options = options(strategy, 5_000);
             options.config.max_message_bytes = 1_400;
             options.config.durable = false;
-            options.feature_level = protocol.feature_level();
+            options.protocol = protocol;
             let links = Links { delay: Delay::Uniform { least_us: 5_000, most_us: 30_000 }, loss: 0.1, ..LAN };
             let mut sim = Sim::start(Setup { nodes: vec![options; 3], links, seed, ..Setup::default() });
 

@@ -66,7 +66,7 @@ fn the_keyspace_opens_a_log_with_that_many_tombstones() {
     }
     nodes.run_for_ms(1_000);
 
-    nodes.options.feature_level = 2;
+    nodes.options.protocol = rumormill_core::Protocol::Keyspace;
     nodes.restart(0);
 
     assert_eq!(nodes.member(0).store().map.len(), KEYS);

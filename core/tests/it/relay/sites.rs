@@ -333,7 +333,6 @@ fn the_audit_reaches_a_node_that_its_relay_does_not_serve() {
 
 #[test]
 fn nodes_with_and_without_sites_share_a_cluster() {
-    // Released versions behave like these nodes.
     for ignoring in [&[0][..], &[3], &[4], &[0, 1, 2], &[3, 4, 5], &[1, 3, 5]] {
         let mut sites = Sites::unmeasured(TWO, 1, None);
         for at in (0..TWO.len()).filter(|at| !ignoring.contains(at)) {

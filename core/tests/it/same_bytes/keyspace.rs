@@ -11,7 +11,7 @@ use std::rc::Rc;
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::typed::{Key, Kind, Transaction};
 use rumormill_core::{
-    Bound, Config, FEATURE_LEVEL_MAX, Member, Now, Operation, OperationError, OperationErrorKind, Options, Receipt,
+    Bound, Config, Member, Now, Operation, OperationError, OperationErrorKind, Options, Protocol, Receipt,
     ServiceApi as _, StoreBudget, Strategy, Value,
 };
 use rumormill_sim::{Cluster, Condition, Delay, Disk, Links};
@@ -61,7 +61,7 @@ impl Sample {
             held_replies: 64,
             ..support::limits(8)
         });
-        options.feature_level = FEATURE_LEVEL_MAX;
+        options.protocol = Protocol::Keyspace;
         options.keeps_tombstones = self.is_service;
         options.adaptive_interval = self.is_service;
         options.raw_events = self.is_service;

@@ -11,10 +11,11 @@ use std::ops::{Deref, DerefMut};
 use std::panic::RefUnwindSafe;
 use std::path::Path;
 
+pub(crate) use rumormill_core::Protocol;
 use rumormill_core::data_type::Application;
 use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Config, ConfigError, FEATURE_LEVEL_MAX, Member, Node, Options, Strategy};
+use rumormill_core::{Config, ConfigError, Member, Node, Options, Strategy};
 pub(crate) use rumormill_sim::seeds::{assert_rare, reseed, sample, seeds};
 use rumormill_sim::{Cluster, Delay, Delivery, Links, Seat, State};
 
@@ -35,25 +36,6 @@ pub(crate) enum Start {
 
 impl Start {
     pub(crate) const ALL: [Self; 2] = [Self::Listed, Self::Alone];
-}
-
-/// The protocol with which a node is created.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Protocol {
-    PlainMap,
-    Keyspace,
-}
-
-impl Protocol {
-    pub(crate) const ALL: [Self; 2] = [Self::PlainMap, Self::Keyspace];
-
-    /// The value of [`Options::feature_level`] that chooses it.
-    pub(crate) fn feature_level(self) -> u8 {
-        match self {
-            Self::PlainMap => 0,
-            Self::Keyspace => FEATURE_LEVEL_MAX,
-        }
-    }
 }
 
 /// The default options, except that a peer's change is confirmed before it is saved, as in the node and the service.

@@ -4,7 +4,7 @@ mod faults;
 mod space;
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Change, Config, FEATURE_LEVEL_MAX, Member, Node, Options, Strategy, Value};
+use rumormill_core::{Change, Config, Member, Node, Options, Protocol, Strategy, Value};
 use rumormill_sim::{Cluster, Disk, Joined as _};
 use serde_json::{Value as Json, json};
 
@@ -231,7 +231,7 @@ fn a_full_store_with_kept_tombstones_is_converted_to_the_keyspace_whole() {
     }
     nodes.settle();
 
-    options.feature_level = FEATURE_LEVEL_MAX;
+    options.protocol = Protocol::Keyspace;
     for at in 0..3 {
         nodes.start(at, options);
     }

@@ -77,7 +77,7 @@ fn choose(settings: &Settings) -> Option<Trial> {
 /// Returns `None` if the run breaks one of Maelstrom's rules, for example because values miss the final reads.
 fn simulate(settings: &Settings, options: &'static str) -> Option<Trial> {
     let node = Options::try_parse_from(std::iter::once("rumormill").chain(options.split(' '))).ok()?;
-    let config = Config { workload: Some(settings.workload.of_node()), ..node.config() };
+    let config = Config { workload: Some(settings.workload.of_node()), ..node.shared.config() };
 
     // The lab's deadline for going quiet was computed for another interval.
     let settings = Settings { falls_silent: false, ..settings.clone() };

@@ -98,7 +98,7 @@ fn an_answer_over_30_per_broadcast_has_both_figures_and_a_setting_that_meets_the
 
         let options = answer.verdict.split('`').nth(1).unwrap();
         let node = Options::parse_from(std::iter::once("rumormill").chain(options.split(' ')));
-        let followed = broadcast_answer(nodes, rate, node.config()).verdict;
+        let followed = broadcast_answer(nodes, rate, node.shared.config()).verdict;
         assert!(followed.ends_with("against a limit of 30. Every value reached every node."), "{options}: {followed}");
     }
 }

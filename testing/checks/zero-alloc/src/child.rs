@@ -99,7 +99,7 @@ pub fn run(control: &OsStr) -> ExitCode {
     });
     let options = Options::parse();
     let node = options.node::<rumormill_core::storage::Heap>().expect("the options are valid");
-    let _log = options.start_log();
-    threads::run(node, options.max_line_bytes(), options.disk()).expect("the pipes work");
+    let _log = options.shared.start_log();
+    threads::run(node, options.shared.max_line_bytes(), options.shared.disk()).expect("the pipes work");
     ExitCode::SUCCESS
 }

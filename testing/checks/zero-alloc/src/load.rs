@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rumormill_core::storage::{Heap, Limits, Storage};
 use rumormill_core::wire::gossip::{Inbound, ProbeKind};
 use rumormill_core::wire::{Kind, Message};
-use rumormill_core::{Change, Config, Instant, Node, Now, Operation, Options, Transmit, Value};
+use rumormill_core::{Change, Config, Instant, Node, Now, Operation, Options, Protocol, Transmit, Value};
 
 /// The number of values, keys and deltas in use before counting starts.
 const KNOWN_VALUES: u64 = 1_000;
@@ -193,7 +193,7 @@ impl Peers {
             let config = Config { incarnation, gossip_interval_ms: Some(1), seed: incarnation, ..Config::default() };
             let mut options = Options::new(config);
             options.limits = Some(limits);
-            options.feature_level = if has_keyspace { 2 } else { 0 };
+            options.protocol = if has_keyspace { Protocol::Keyspace } else { Protocol::PlainMap };
             Node::with_options(options).expect("the options are valid")
         });
         for (me, node) in IDS[1..].iter().zip(&mut nodes) {
@@ -237,7 +237,7 @@ impl Peers {
             };
             let member = self.nodes[at].member_mut().expect("the node has joined");
             member.update(now, change).expect("the node has capacity");
-            if member.feature_level() > 0 {
+            if member.protocol() == Protocol::Keyspace {
                 let operation = match number % 3 {
                     0 => Operation::CounterAdd { name: "hits 0", delta: 1 },
                     _ => Operation::Put { key: Value::Int(-number), value: Value::Int(1), ttl_ms: Some(100) },

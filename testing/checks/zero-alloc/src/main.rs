@@ -23,6 +23,7 @@ use child::Counts;
 use clap::Parser as _;
 use load::{Client, Peers};
 use rumormill::options::Options;
+use rumormill_core::Protocol;
 
 /// The number of client requests before and during counting.
 const WARM_UP: u64 = 100_000;
@@ -50,7 +51,7 @@ fn main() -> ExitCode {
     }
     // All command-line arguments are passed to the node.
     let options = Options::parse();
-    let has_keyspace = options.of_node().feature_level > 0;
+    let has_keyspace = options.of_node().protocol == Protocol::Keyspace;
     let (warm_up, counted) = if has_keyspace { (PACED_WARM_UP, PACED_COUNTED) } else { (WARM_UP, COUNTED) };
     let mut runner = Runner::start();
     let mut client = Client::new(has_keyspace);
@@ -83,7 +84,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let allocations = after.allocations() - before.allocations();
-    if options.disk().is_on() && allocations <= counted / REQUESTS_PER_DISK_ALLOCATION {
+    if options.shared.disk().is_on() && allocations <= counted / REQUESTS_PER_DISK_ALLOCATION {
         println!("{allocations} allocations for the disk: ok");
         return ExitCode::SUCCESS;
     }

@@ -150,9 +150,6 @@ impl<'a> Cursor<'a> {
         let floor_us = if has(flag::FLOOR) { self.varint()? } else { 0 };
         let gc_round = if has(flag::CUT) {
             let round = self.small()?;
-            if has(flag::EPOCH) {
-                self.incarnation()?;
-            }
             let reached = if has(flag::REACHED) { self.members()? } else { Holders::Sender };
             Some(GcRound { round, reached })
         } else {

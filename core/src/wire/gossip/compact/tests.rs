@@ -236,21 +236,3 @@ proptest! {
         prop_assert_eq!(bytes.len(), (64 - int.leading_zeros() as usize).div_ceil(7).max(1));
     }
 }
-
-#[test]
-fn the_epoch_that_version_0_1_12_sends_with_a_round_is_skipped() {
-    let gc_round = Some(GcRound { round: 3, reached: Holders::Sender });
-    let header =
-        Header { ranked: true, sum: Some(Sum { vector: 1, state: 2 }), view: Some(3), gc_round, ..Header::default() };
-    let ours = ranked(1_000, (&header, None), &[], &[]);
-
-    // The flags are a varint of two bytes after the type. The round is followed only by the two bytes of the end.
-    let mut theirs = ours.clone();
-    theirs[2] |= (flag::EPOCH >> 7) as u8;
-    theirs.insert(ours.len() - 2, 69);
-
-    let (_, read) = Compact::decode(&theirs).expect("the message of version 0.1.12 decodes");
-    let (_, expected) = Compact::decode(&ours).expect("an encoded message decodes");
-    assert_eq!(read.header, expected.header);
-    assert_eq!(read.header.gc_round, gc_round);
-}

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
 use rumormill_core::typed::{Bytes, Decimal, Key, Kind, Transaction, View};
 use rumormill_core::{
-    Change, Config, LwwMap, Member, Node, Now, Operation, OperationErrorKind, Options, ServiceApi as _, Value,
+    Change, Config, LwwMap, Member, Node, Now, Operation, OperationErrorKind, Options, Protocol, ServiceApi as _, Value,
 };
 use rumormill_sim::{Cluster, Disk, Links};
 
@@ -556,7 +556,7 @@ pub fn check(script: &[u8]) -> u64 {
     // As in the service.
     options.saves_before_sending = false;
     options.limits = Some(LIMITS);
-    options.feature_level = rumormill_core::FEATURE_LEVEL_MAX;
+    options.protocol = Protocol::Keyspace;
     options.keeps_tombstones = setup % 2 == 0;
     options.packed_sizes = setup / 6 % 3 == 2;
 

@@ -279,7 +279,7 @@ fn a_named_counter_loses_its_windows_and_keeps_the_rest() {
 #[test]
 fn typed_writes_fail_with_the_plain_map() {
     let mut plain = options(Strategy::Relay, 100);
-    plain.feature_level = 0;
+    plain.protocol = Protocol::PlainMap;
     let mut sim = Sim::start(Setup { nodes: vec![plain; 2], ..Setup::default() });
     sim.execute(0, Operation::Put { key: Value::Text("k"), value: Value::Int(4), ttl_ms: None }).unwrap();
     sim.run_for_ms(5_000);

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Change, Config, Member, Now, Options, Transmit};
+use rumormill_core::{Change, Config, Member, Now, Options, Protocol, Transmit};
 
 const IDS: [&str; 10] = ["n0", "n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9"];
 const DELAY_MS: u64 = 50;
@@ -45,7 +45,7 @@ struct InFlight {
 #[test]
 fn members_that_gossip_the_counter_allocate_nothing_in_the_keyspace() {
     let mut options = Options::new(Config { incarnation: 1, ..Config::default() });
-    options.feature_level = 2;
+    options.protocol = Protocol::Keyspace;
     let join = |id| Member::<Heap>::join_with_options(options, id, IDS, Now::monotonic_ms(0)).unwrap();
     let mut members = Vec::from_iter(IDS.map(join));
     let mut network = VecDeque::<InFlight>::new();
