@@ -1,12 +1,12 @@
 //! Discovery by address and clean departures, with tokio's paused clock.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use rumormill_store::node::Disk;
+use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::lossy::{Faults, Lossy};
@@ -32,18 +32,12 @@ struct Site {
     network: Network,
     faults: Arc<Mutex<Faults>>,
     clock: Clock,
-    folder: PathBuf,
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.folder);
-    }
+    folder: TempDir,
 }
 
 impl Site {
-    fn new(name: &str) -> Self {
-        let folder = std::env::temp_dir().join(format!("rumormill-discovery-{}-{name}", std::process::id()));
+    fn new() -> Self {
+        let folder = TempDir::new().unwrap();
         let network = Network::default();
         network.set_latency(Duration::from_millis(2));
         Self { network, faults: Arc::default(), clock: Clock::simulated(in_seconds(0)), folder }
@@ -85,7 +79,7 @@ impl Site {
     /// Starts a node as a `StatefulSet` does.
     fn start_on_disk(&self, name: &str, port: u16) -> Node {
         self.start_with(name, port, "peers", |config| {
-            config.disk = Disk::new(Some(self.folder.clone()));
+            config.disk = Disk::new(Some(self.folder.path().into()));
             config.evict_after = Some(MINUTE);
         })
     }
@@ -140,7 +134,7 @@ fn not_ready(node: &Node) -> String {
 }
 
 async fn start_together(seed: u64) {
-    let site = Site::new("together");
+    let site = Site::new();
     *site.faults() = Faults { random_state: seed, ..Faults::default() };
     let random = |max| site.faults().random(max);
     let loss_percent = 5 + random(25);
@@ -186,7 +180,7 @@ fn nodes_form_one_cluster_despite_slow_dns_and_packet_loss() {
 #[tokio::test(start_paused = true)]
 async fn no_node_is_ready_alone_while_others_answer() {
     for seeds in ["peers", "a b c"] {
-        let site = Site::new("alone");
+        let site = Site::new();
         site.faults().lookup_ms = 4_500;
         site.publish("peers", &[1, 2, 3, 4]);
         [("a", 1), ("b", 2), ("c", 3)].into_iter().for_each(|(host, port)| site.publish(host, &[port]));
@@ -198,7 +192,7 @@ async fn no_node_is_ready_alone_while_others_answer() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_addresses_and_unknown_hosts_do_not_delay_a_join() {
-    let site = Site::new("dead");
+    let site = Site::new();
     site.publish("peers", &(1..=40).collect::<Vec<_>>());
     let first = site.start("z", 40, "");
     first.add(1).await;
@@ -209,7 +203,7 @@ async fn dead_addresses_and_unknown_hosts_do_not_delay_a_join() {
 
 #[tokio::test(start_paused = true)]
 async fn bootstrapping_needs_a_listed_node_and_the_expected_members() {
-    let site = Site::new("listed");
+    let site = Site::new();
     site.publish("peers", &[9]);
     let start = |name, port| site.start_with(name, port, "peers", |config| config.expected_members = 3);
     let nodes = [start("a", 1), start("b", 2)];
@@ -223,7 +217,7 @@ async fn bootstrapping_needs_a_listed_node_and_the_expected_members() {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_that_list_only_each_others_addresses_form_one_cluster() {
-    let site = Site::new("cycle");
+    let site = Site::new();
     site.publish("one", &[1]);
     site.publish("two", &[2]);
     one_cluster(&[&site.start("a", 1, "two"), &site.start("b", 2, "one")], &[]).await;
@@ -231,7 +225,7 @@ async fn nodes_that_list_only_each_others_addresses_form_one_cluster() {
 
 #[tokio::test(start_paused = true)]
 async fn ip_addresses_are_not_resolved_again_before_a_cycle_is_broken() {
-    let site = Site::new("literal");
+    let site = Site::new();
     site.publish("127.0.0.1", &[1]);
     site.publish("127.0.0.2", &[2]);
     let started = Instant::now();
@@ -247,7 +241,7 @@ async fn ip_addresses_are_not_resolved_again_before_a_cycle_is_broken() {
 #[tokio::test(start_paused = true)]
 async fn two_clusters_under_one_name_merge_only_while_one_is_new() {
     for (apart, merges) in [(SECOND, true), (3 * MINUTE, false)] {
-        let site = Site::new("two");
+        let site = Site::new();
         site.publish("peers", &[1, 2, 3, 4, 5, 6]);
         site.network.partition([vec![key("a"), key("b"), key("e")]].into_iter());
         let [a, b, c, d] = [("a", 1), ("b", 2), ("c", 3), ("d", 4)].map(|(name, port)| site.start(name, port, "peers"));
@@ -275,7 +269,7 @@ async fn two_clusters_under_one_name_merge_only_while_one_is_new() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stranger_at_a_seeds_address_is_ignored() {
-    let site = Site::new("inherited");
+    let site = Site::new();
     site.publish("peers", &[1, 2, 3]);
     let (a, b) = (site.start("a", 1, "peers"), site.start("b", 2, "peers"));
     one_cluster(&[&a, &b], &[]).await;
@@ -288,7 +282,7 @@ async fn a_stranger_at_a_seeds_address_is_ignored() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_with_another_secret_neither_joins_nor_bootstraps() {
-    let site = Site::new("secret");
+    let site = Site::new();
     site.publish("peers", &[1, 2]);
     let member = site.start("a", 1, "");
     let stranger = site.launch(site.config("b", "peers"), 2, Identity::derived(&"x".repeat(32), "b").unwrap());
@@ -299,7 +293,7 @@ async fn a_node_with_another_secret_neither_joins_nor_bootstraps() {
 
 #[tokio::test(start_paused = true)]
 async fn both_sides_of_a_probe_have_to_prove_their_names() {
-    let site = Site::new("impostor");
+    let site = Site::new();
     site.publish("peers", &[1, 2]);
     // The impostor has a valid key, but that of another name.
     let impostor = site.network.node(key("n3"), 2);
@@ -326,7 +320,7 @@ async fn both_sides_of_a_probe_have_to_prove_their_names() {
 #[tokio::test(start_paused = true)]
 async fn a_replaced_node_that_is_the_only_seed_is_not_ready_while_empty() {
     for (seeds, published_after) in [("a@first b@second", 1), ("a@first", 20), ("first", 1), ("first", 20)] {
-        let site = Site::new("first");
+        let site = Site::new();
         site.publish("first", &[1]);
         let (a, b) = (site.start("a", 1, seeds), site.start("b", 2, seeds));
         when_ready(&b).await;
@@ -350,7 +344,7 @@ async fn a_replaced_node_that_is_the_only_seed_is_not_ready_while_empty() {
 
 #[tokio::test(start_paused = true)]
 async fn members_find_each_other_after_all_addresses_have_changed() {
-    let site = Site::new("moved");
+    let site = Site::new();
     site.publish("peers", &[1, 2]);
     let (a, b) = (site.start_on_disk("a", 1), site.start_on_disk("b", 2));
     one_cluster(&[&a, &b], &[]).await;
@@ -363,7 +357,7 @@ async fn members_find_each_other_after_all_addresses_have_changed() {
 
 #[tokio::test(start_paused = true)]
 async fn scaling_down_removes_members_and_a_restart_does_not() {
-    let site = Site::new("scale");
+    let site = Site::new();
     site.publish("peers", &[1, 2, 3, 4, 5]);
     let [a, b, c, d, e] =
         [("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5)].map(|(name, at)| site.start_on_disk(name, at));
@@ -383,7 +377,7 @@ async fn scaling_down_removes_members_and_a_restart_does_not() {
 
     // One returns with its data directory, and one without.
     a.add(1).await;
-    std::fs::remove_dir_all(site.folder.join("e")).unwrap();
+    std::fs::remove_dir_all(site.folder.path().join("e")).unwrap();
     let (d, e) = (site.start_on_disk("d", 4), site.start_on_disk("e", 5));
     one_cluster(&[&a, &b, &c, &d, &e], &[1, 5]).await;
 
@@ -404,7 +398,7 @@ async fn scaling_down_removes_members_and_a_restart_does_not() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_leaves_although_another_member_is_down() {
-    let site = Site::new("leave");
+    let site = Site::new();
     site.publish("peers", &[1, 2, 3]);
     let [a, b, c] = [("a", 1), ("b", 2), ("c", 3)].map(|(name, port)| site.start(name, port, "peers"));
     one_cluster(&[&a, &b, &c], &[]).await;
@@ -418,7 +412,7 @@ async fn a_node_leaves_although_another_member_is_down() {
 #[tokio::test(start_paused = true)]
 async fn departures_shrink_the_write_majority_but_crashes_do_not() {
     for (how, expected) in [(Shutdown::Stop, (2, 2)), (Shutdown::Leave, (2, 2)), (Shutdown::Kill, (2, 3))] {
-        let site = Site::new("shrink");
+        let site = Site::new();
         site.publish("peers", &[1, 2, 3, 4, 5]);
         let start = |(name, port)| site.start_with(name, port, "peers", |config| config.evict_after = Some(MINUTE));
         let nodes = [("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5)].map(start);
@@ -456,7 +450,7 @@ async fn restart_seeds_empty(site: &Site, list: &str, seeds: Storage, others: St
         site.start_with(name, port, list, |config| {
             config.evict_after = Some(10 * MINUTE);
             if let Storage::Disk = storage {
-                config.disk = Disk::new(Some(site.folder.clone()));
+                config.disk = Disk::new(Some(site.folder.path().into()));
             }
         })
     };
@@ -468,7 +462,7 @@ async fn restart_seeds_empty(site: &Site, list: &str, seeds: Storage, others: St
     for seed in [b, a] {
         seed.supervisor.shut_down(Shutdown::Leave);
         seed.handle.status().stopped().await.unwrap();
-        let _ = std::fs::remove_dir_all(site.folder.join(seed.handle.name()));
+        let _ = std::fs::remove_dir_all(site.folder.path().join(seed.handle.name()));
     }
     sleep(MINUTE).await;
 
@@ -485,7 +479,7 @@ async fn diskless_seeds_that_have_left_rejoin_the_members_that_kept_running() {
     for list in SEED_LISTS {
         for others in [Storage::Memory, Storage::Disk] {
             println!("seeds {list}, other members with {others:?}");
-            let site = Site::new("diskless-seeds");
+            let site = Site::new();
 
             let nodes = restart_seeds_empty(&site, list, Storage::Memory, others).await;
 
@@ -499,7 +493,7 @@ async fn seeds_with_wiped_disks_stay_apart_from_the_cluster_that_they_have_left(
     for list in SEED_LISTS {
         for others in [Storage::Memory, Storage::Disk] {
             println!("seeds {list}, other members with {others:?}");
-            let site = Site::new("wiped-seeds");
+            let site = Site::new();
 
             let [a, b, c, d] = restart_seeds_empty(&site, list, Storage::Disk, others).await;
             sleep(2 * MINUTE).await;
@@ -544,7 +538,7 @@ fn for_each_seed(test: impl AsyncFn(Site)) {
         println!("seed {seed}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(async {
-            let site = Site::new("partial");
+            let site = Site::new();
             site.faults().random_state = seed;
             test(site).await;
         });
@@ -585,7 +579,7 @@ fn partial_dns_answers_start_no_cluster_beside_a_member() {
 
 #[tokio::test(start_paused = true)]
 async fn first_answers_that_look_like_a_cycle_start_no_cluster_beside_a_member() {
-    let site = Site::new("false-cycle");
+    let site = Site::new();
     let member = site.start("z", 3, "");
     member.add(1).await;
     site.publish("one", &[2]);
@@ -604,7 +598,7 @@ async fn first_answers_that_look_like_a_cycle_start_no_cluster_beside_a_member()
 #[tokio::test(start_paused = true)]
 async fn nodes_that_have_found_each_other_start_one_cluster_during_a_dns_outage() {
     let log = Log::capture();
-    let site = Site::new("outage");
+    let site = Site::new();
     site.publish("one", &[1]);
     site.publish("two", &[1, 2]);
     let a = site.start("a", 1, "one");
@@ -626,7 +620,7 @@ async fn a_refusal_outlasts_a_dns_outage_and_ends_when_the_answers_settle_withou
     // The long outage exceeds the 30 s of an omitted address. The answers of the host `healthy` continue.
     for (seeds, outage) in [("peers", SECOND / 2), ("peers", 2 * MINUTE), ("peers healthy", 2 * MINUTE)] {
         println!("seeds {seeds}, outage of {outage:?}");
-        let site = Site::new("refusal");
+        let site = Site::new();
         let other_secret = Identity::derived("another secret that only a test uses", "stranger").unwrap();
         let _stranger = site.launch(site.config("stranger", ""), 9, other_secret);
         site.publish("healthy", &[1]);
@@ -648,7 +642,7 @@ async fn a_refusal_outlasts_a_dns_outage_and_ends_when_the_answers_settle_withou
 
 #[tokio::test(start_paused = true)]
 async fn a_withdrawn_node_starts_no_cluster_and_hardly_delays_the_others() {
-    let site = Site::new("withdrawn");
+    let site = Site::new();
     site.publish("peers", &[1, 2]);
     let withdrawn = site.start("a", 1, "peers");
     let listed = site.start("b", 2, "peers");

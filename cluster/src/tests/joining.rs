@@ -1,12 +1,12 @@
 //! Cluster identity and readiness, with tokio's paused clock.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use rumormill_core::storage::Limits;
 use rumormill_core::typed::Key;
 use rumormill_store::node::Disk;
 use serde_json::json;
+use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::{Cluster, Guest, Node, all_have, in_seconds, key, targets, until};
@@ -27,18 +27,12 @@ const MINUTE: Duration = Duration::from_mins(1);
 struct Site {
     cluster: Cluster,
     clock: Clock,
-    folder: PathBuf,
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.folder);
-    }
+    folder: TempDir,
 }
 
 impl Site {
-    fn new(name: &str) -> Self {
-        let folder = std::env::temp_dir().join(format!("rumormill-joining-{}-{name}", std::process::id()));
+    fn new() -> Self {
+        let folder = TempDir::new().unwrap();
         Self { cluster: Cluster::default(), clock: Clock::simulated(in_seconds(0)), folder }
     }
 
@@ -56,7 +50,7 @@ impl Site {
 
     fn start_on_disk(&self, name: &str, seeds: &[&str]) -> Node {
         self.start_with(name, seeds, |config| {
-            config.disk = Disk::new(Some(self.folder.clone()));
+            config.disk = Disk::new(Some(self.folder.path().into()));
             let limits = config.core.limits.unwrap();
             config.core.limits =
                 Some(Limits { text_bytes: 1_000, payload_bytes: 8_000, store_text_bytes: 1 << 20, ..limits });
@@ -98,7 +92,7 @@ async fn values_when_ready(node: &Node) -> Vec<i64> {
 async fn a_departed_seed_is_dialed_with_backoff_unless_it_is_the_only_one() {
     let names = ["n1", "n2", "n3"];
     for seeds in [&names[..1], &names[..2], &names[..]] {
-        let site = Site::new("retired-seed");
+        let site = Site::new();
         let nodes = names.map(|name| site.start(name, seeds));
         all_have(&nodes.each_ref(), &names, &[]).await;
         sleep(5 * SECOND).await;
@@ -128,7 +122,7 @@ async fn the_only_seed_finds_its_cluster_again_after_it_has_left() {
         // The absences cover the phases of the longest backoff.
         for (size, absence_s) in [(2, 1), (3, 50), (2, 54), (3, 58), (2, 62), (3, 200)] {
             let log = Log::capture();
-            let site = Site::new("departed-seed");
+            let site = Site::new();
             let start = |name| site.start_with(name, &[], |config| config.seeds = vec![seed(address).unwrap()]);
             let names = &["n1", "n2", "n3"][..size];
             let nodes: Vec<_> = names.iter().copied().map(start).collect();
@@ -150,7 +144,7 @@ async fn the_only_seed_finds_its_cluster_again_after_it_has_left() {
 
 #[tokio::test(start_paused = true)]
 async fn reusing_a_dead_members_name_does_not_merge_clusters() {
-    let site = Site::new("reuse");
+    let site = Site::new();
     let [one, two, three] = site.form(["n1", "n2", "n3"], 1).await;
     site.kill(&two).await;
     let staging = site.start("n4", &[]);
@@ -170,7 +164,7 @@ async fn reusing_a_dead_members_name_does_not_merge_clusters() {
 
 #[tokio::test(start_paused = true)]
 async fn a_seed_in_another_cluster_needs_an_explicit_join() {
-    let site = Site::new("merge");
+    let site = Site::new();
     let [one, two] = site.form(["n1", "n2"], 1).await;
     let [three, four] = site.form(["n3", "n4"], 3).await;
     site.kill(&two).await;
@@ -190,7 +184,7 @@ async fn a_seed_in_another_cluster_needs_an_explicit_join() {
 
 #[tokio::test(start_paused = true)]
 async fn cluster_names_must_match_unless_one_is_missing() {
-    let site = Site::new("names");
+    let site = Site::new();
     let start = |name, cluster: Option<&str>| {
         site.start_with(name, &["n1"], |config| config.cluster_name = cluster.map(Into::into))
     };
@@ -205,7 +199,7 @@ async fn cluster_names_must_match_unless_one_is_missing() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_diskless_members_rejoin_the_survivor() {
-    let site = Site::new("reclaim");
+    let site = Site::new();
     let [one, two, three] = site.form(["n1", "n2", "n3"], 1).await;
     site.cluster.network.cut_off(key("n3"));
     site.kill(&one).await;
@@ -219,7 +213,7 @@ async fn restarted_diskless_members_rejoin_the_survivor() {
 
 #[tokio::test(start_paused = true)]
 async fn a_diskless_member_rejoins_while_its_seed_is_down() {
-    let site = Site::new("dead-seed");
+    let site = Site::new();
     let [one, two, _three] = site.form(["n1", "n2", "n3"], 1).await;
     site.kill(&one).await;
     site.kill(&two).await;
@@ -228,14 +222,14 @@ async fn a_diskless_member_rejoins_while_its_seed_is_down() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_gets_an_id_once_all_members_are_connected() {
-    let site = Site::new("upgrade");
+    let site = Site::new();
     let names = ["n1", "n2", "n3"];
     for node in site.form(names, 1).await {
         site.kill(&node).await;
     }
 
     // Without this file, the directories are those of a cluster that has no id.
-    let file = |name: &str| site.folder.join(name).join("cluster.json");
+    let file = |name: &str| site.folder.path().join(name).join("cluster.json");
     for name in names {
         std::fs::remove_file(file(name)).unwrap();
     }
@@ -256,7 +250,7 @@ async fn a_cluster_gets_an_id_once_all_members_are_connected() {
 async fn newcomers_wait_for_their_seed_instead_of_joining_each_other() {
     let lists: [[&[&str]; 3]; 2] = [[&["n9", "n1", "n2", "n3"]; 3], [&["n2"], &["n3"], &["n9"]]];
     for [first, second, third] in lists {
-        let site = Site::new("slow-seed");
+        let site = Site::new();
         let seed = site.start("n9", &[]);
         seed.add(9).await;
         site.cluster.network.cut_off(key("n9"));
@@ -272,7 +266,7 @@ async fn newcomers_wait_for_their_seed_instead_of_joining_each_other() {
 async fn nodes_that_only_list_each_other_form_one_cluster() {
     let lists: [[&[&str]; 3]; 2] = [[&["n2", "n3"], &["n1", "n3"], &["n1", "n2"]], [&["n2"], &["n3"], &["n1"]]];
     for [first, second, third] in lists {
-        let site = Site::new("cycle");
+        let site = Site::new();
         let nodes = [site.start("n1", first), site.start("n2", second), site.start("n3", third)];
         all_have(&nodes.each_ref(), &["n1", "n2", "n3"], &[]).await;
         until("all are ready", async || nodes.iter().all(is_ready)).await;
@@ -281,7 +275,7 @@ async fn nodes_that_only_list_each_other_form_one_cluster() {
 
 #[tokio::test(start_paused = true)]
 async fn a_returning_member_needs_its_missed_writes_to_be_ready() {
-    let site = Site::new("removed");
+    let site = Site::new();
     let [one, two] = site.form(["n1", "n2"], 1).await;
     assert_eq!(two.ask(json!({"type": "leave"})).await["type"], "leave_ok");
     until("n2 has left", async || two.members() == ["n2"]).await;
@@ -295,7 +289,7 @@ async fn a_returning_member_needs_its_missed_writes_to_be_ready() {
 #[tokio::test(start_paused = true)]
 async fn returning_removed_members_do_not_vouch_for_each_other() {
     for (second_seeds, outage) in [(&["n4"][..], 0), (&["n4"], 10), (&[], 0), (&[], 10)] {
-        let site = Site::new("returners");
+        let site = Site::new();
         let [one, two, three] = site.form(["n1", "n2", "n3"], 1).await;
 
         // A newcomer takes over, and removes all three founders.
@@ -325,7 +319,7 @@ async fn returning_removed_members_do_not_vouch_for_each_other() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_members_do_not_wait_for_a_dead_seed() {
-    let site = Site::new("gone-seed");
+    let site = Site::new();
     for node in site.form(["n1", "n2"], 1).await {
         site.kill(&node).await;
     }
@@ -336,7 +330,7 @@ async fn restarted_members_do_not_wait_for_a_dead_seed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cloned_member_needs_its_missed_writes_to_be_ready() {
-    let site = Site::new("clone");
+    let site = Site::new();
     let [one, two] = site.form(["n1", "n2"], 1).await;
     let clone = site.start("n2", &["n1"]);
     until("the original node is no longer ready", async || !is_ready(&two)).await;
@@ -350,7 +344,7 @@ async fn a_cloned_member_needs_its_missed_writes_to_be_ready() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lone_restarted_node_may_be_stale_and_keeps_peer_limits() {
-    let site = Site::new("alone");
+    let site = Site::new();
     for node in site.form(["n1", "n2"], 1).await {
         site.kill(&node).await;
     }
@@ -365,7 +359,7 @@ async fn a_lone_restarted_node_may_be_stale_and_keeps_peer_limits() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_clock_sample_replaces_that_of_the_handshake() {
-    let site = Site::new("clock");
+    let site = Site::new();
     let one = site.start("n1", &[]);
     let guest = Guest::new(&site.cluster, key("n2"));
     let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();

@@ -6,6 +6,7 @@ use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Change, Options, Strategy, Value};
 use rumormill_store::node::Disk;
 use serde_json::json;
+use tempfile::TempDir;
 
 use super::{Node, SECRET, in_seconds, until};
 use crate::config::Config;
@@ -54,8 +55,8 @@ async fn large_values(node: &Node) -> usize {
 
 #[tokio::test]
 async fn an_8_mib_transaction_is_recovered_and_sent_over_quic() {
-    let folder = std::env::temp_dir().join(format!("rumormill-large-{}", std::process::id()));
-    let (one, _) = start("n1", Vec::new(), Disk::new(Some(folder.clone())));
+    let folder = TempDir::new().unwrap();
+    let (one, _) = start("n1", Vec::new(), Disk::new(Some(folder.path().into())));
     let write = |key: &str, bytes: usize| json!({"type": "write", "key": key, "value": "x".repeat(bytes)});
     assert_eq!(one.ask(write("before", 256)).await["type"], "write_ok");
 
@@ -70,7 +71,7 @@ async fn an_8_mib_transaction_is_recovered_and_sent_over_quic() {
     assert_eq!(one.ask(write("after", 257)).await["code"], MALFORMED_REQUEST);
     one.stop().await;
 
-    let (one, seed) = start("n1", Vec::new(), Disk::new(Some(folder.clone())));
+    let (one, seed) = start("n1", Vec::new(), Disk::new(Some(folder.path().into())));
     assert_eq!(large_values(&one).await, 8);
 
     // The keys are the eight large ones, `before` and `after`.
@@ -79,5 +80,4 @@ async fn an_8_mib_transaction_is_recovered_and_sent_over_quic() {
     assert_eq!(large_values(&two).await, 8);
 
     one.stop().await;
-    std::fs::remove_dir_all(folder).unwrap();
 }

@@ -6,6 +6,7 @@ use futures_util::stream::{self, Stream, StreamExt as _};
 use rumormill_core::{Change, Strategy, Value};
 use rumormill_store::node::Disk;
 use serde_json::{Value as Json, json};
+use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::{Node, key, until};
@@ -252,9 +253,9 @@ async fn writes_that_are_queued_together_share_one_sync() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_writes_is_committed_in_bounded_batches() {
-    let folder = std::env::temp_dir().join(format!("rumormill-load-{}", std::process::id()));
+    let folder = TempDir::new().unwrap();
     let node = Site::new(Strategy::Relay).start_with("n2", 20_000, |config| {
-        config.disk = Disk::new(Some(folder.clone()));
+        config.disk = Disk::new(Some(folder.path().into()));
         config.seeds = Vec::new();
     });
     let put = |key: i64| Op::Put { key: key.to_string(), value: Stored::Int(key), ttl_ms: None };
@@ -267,5 +268,4 @@ async fn a_flood_of_writes_is_committed_in_bounded_batches() {
     assert!(staged <= 8_192, "{staged}");
 
     node.stop().await;
-    std::fs::remove_dir_all(folder).unwrap();
 }

@@ -22,6 +22,7 @@ use futures_util::stream::{self, StreamExt as _};
 use rumormill_core::storage::Limits;
 use rumormill_store::node::Disk;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::config::Config;
@@ -138,9 +139,9 @@ async fn a_stopping_node_hands_over_unreplicated_writes() {
 
 #[tokio::test]
 async fn a_node_resumes_from_its_data_directory() {
-    let folder = std::env::temp_dir().join(format!("rumormill-net-{}", std::process::id()));
+    let folder = TempDir::new().unwrap();
     let on_disk = |config: &mut Config| {
-        config.disk = Disk::new(Some(folder.clone()));
+        config.disk = Disk::new(Some(folder.path().into()));
     };
     let cluster = Cluster::default();
     let one = cluster.start_with("n1", &[], on_disk);
@@ -159,7 +160,6 @@ async fn a_node_resumes_from_its_data_directory() {
     for node in [one, two] {
         node.stop().await;
     }
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rumormill_store::node::Disk;
+use tempfile::TempDir;
 use tokio::time::sleep;
 
 use super::{Cluster, Node, in_seconds};
@@ -14,8 +15,8 @@ const SESSION: &str = "sessions/ada";
 const TTL: Duration = Duration::from_mins(30);
 
 /// Restarts one of three nodes once for each clock error, and checks that a key keeps its deadline on all of them.
-async fn restart_with(name: &str, errors_s: &[i64]) {
-    let folder = std::env::temp_dir().join(format!("rumormill-clock-{name}-{}", std::process::id()));
+async fn restart_with(errors_s: &[i64]) {
+    let folder = TempDir::new().unwrap();
     let cluster = Cluster::default();
     let true_clock = Clock::simulated(in_seconds(0));
     let start = |name: &str, error_s: i64| {
@@ -26,7 +27,7 @@ async fn restart_with(name: &str, errors_s: &[i64]) {
             config.core.config.gossip_interval_ms = Some(350);
             config.is_embedded = true;
             config.clock = Clock::simulated(wall_us);
-            config.disk = Disk::new(Some(folder.clone()));
+            config.disk = Disk::new(Some(folder.path().into()));
         })
     };
 
@@ -48,7 +49,6 @@ async fn restart_with(name: &str, errors_s: &[i64]) {
     for node in nodes {
         node.stop().await;
     }
-    std::fs::remove_dir_all(folder).unwrap();
 
     let is_kept = |ttl: &Option<Duration>| ttl.is_some_and(|ttl| ttl.abs_diff(expected) < Duration::from_secs(10));
     assert!(ttls.iter().all(is_kept), "{ttls:?} should be about {expected:?}");
@@ -56,10 +56,10 @@ async fn restart_with(name: &str, errors_s: &[i64]) {
 
 #[tokio::test(start_paused = true)]
 async fn a_restart_with_a_clock_that_is_ahead_expires_no_key() {
-    restart_with("ahead", &[7_200]).await;
+    restart_with(&[7_200]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restart_that_corrects_a_slow_clock_expires_no_key() {
-    restart_with("corrected", &[-7_200, 0]).await;
+    restart_with(&[-7_200, 0]).await;
 }

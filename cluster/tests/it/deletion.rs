@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use rumormill_cluster::Node;
 use rumormill_cluster::test_util::Network;
+use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::{Folder, MINUTE, SECOND, joined};
+use super::{MINUTE, SECOND, joined};
 
 /// The sum of all series of a metric.
 async fn metric(node: &Node, name: &str) -> u64 {
@@ -31,9 +32,9 @@ async fn small_cluster(network: &Network) -> [Node; 3] {
 #[tokio::test(start_paused = true)]
 async fn the_late_write_of_a_crashed_process_does_not_undo_a_confirmed_deletion() {
     let network = Network::new();
-    let folder = Folder::new("late-write");
+    let folder = TempDir::new().unwrap();
     let [a, b] = network.start(["a", "b"]).await;
-    let writer = joined(network.builder("writer").data_dir(&folder.0)).await;
+    let writer = joined(network.builder("writer").data_dir(folder.path())).await;
     a.map::<u8>("map").insert("key", &1).copies(3).await.unwrap();
 
     // These writes reach only the disk of a process that then crashes.
@@ -50,7 +51,7 @@ async fn the_late_write_of_a_crashed_process_does_not_undo_a_confirmed_deletion(
     sleep(5 * MINUTE).await;
     network.kill(&successor);
 
-    let writer = joined(network.builder("writer").data_dir(&folder.0)).await;
+    let writer = joined(network.builder("writer").data_dir(folder.path())).await;
     sleep(MINUTE).await;
 
     for node in [a, b, writer] {
@@ -186,8 +187,8 @@ async fn an_overfilled_cluster_recovers_when_all_keys_are_removed() {
 #[tokio::test(start_paused = true)]
 async fn a_millisecond_deadline_survives_restarts_and_joins() {
     let network = Network::new();
-    let folder = Folder::new("deadline");
-    let start = async || joined(network.builder("one").data_dir(&folder.0)).await;
+    let folder = TempDir::new().unwrap();
+    let start = async || joined(network.builder("one").data_dir(folder.path())).await;
     let one = start().await;
     let map = one.map::<u8>("map");
     map.insert_with_ttl("long", &1, MINUTE).await.unwrap();
@@ -211,8 +212,8 @@ async fn a_millisecond_deadline_survives_restarts_and_joins() {
 #[tokio::test(start_paused = true)]
 async fn the_last_member_to_stop_persists_received_writes() {
     let network = Network::new();
-    let folder = Folder::new("last");
-    let last = joined(network.builder("last").data_dir(&folder.0)).await;
+    let folder = TempDir::new().unwrap();
+    let last = joined(network.builder("last").data_dir(folder.path())).await;
     let writer = joined(network.builder("writer")).await;
     sleep(5 * SECOND).await;
 
@@ -221,7 +222,7 @@ async fn the_last_member_to_stop_persists_received_writes() {
     sleep(SECOND / 100).await;
     last.stop().await.unwrap();
 
-    let last = network.builder("last").data_dir(&folder.0).start().await.unwrap();
+    let last = network.builder("last").data_dir(folder.path()).start().await.unwrap();
     assert_eq!(last.map::<u8>("map").get("key").unwrap(), Some(1));
 }
 

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Builder, Node};
+use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::{Folder, MINUTE};
+use super::MINUTE;
 
 /// About 90 of these fit into the smallest budget.
 const VALUE_BYTES: usize = 30_000;
@@ -42,8 +43,8 @@ async fn an_entry_that_another_member_reads_is_not_evicted() {
 
 #[tokio::test]
 async fn writes_wait_in_order_for_the_disk_to_commit_evictions() {
-    let folder = Folder::new("eviction");
-    let node = cache(Network::new().builder("one").data_dir(&folder.0)).await;
+    let folder = TempDir::new().unwrap();
+    let node = cache(Network::new().builder("one").data_dir(folder.path())).await;
     let pages = node.map::<String>("pages");
     let value = "v".repeat(VALUE_BYTES);
 

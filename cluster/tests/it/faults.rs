@@ -6,10 +6,11 @@ use axum::body::Body;
 use axum::http::Request;
 use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Builder, Error, Node};
+use tempfile::TempDir;
 use tokio::time::sleep;
 use tower::ServiceExt as _;
 
-use crate::{Folder, MINUTE, SECOND, log_to};
+use crate::{MINUTE, SECOND, log_to};
 
 async fn joined(builder: Builder) -> Node {
     let node = builder.start().await.expect("the node should start");
@@ -35,10 +36,10 @@ async fn writes_succeed_after_an_evicted_durable_member_returns() {
         std::env::var("RUMORMILL_ATTEMPTS").map_or(12, |count| count.parse().expect("the value should be a number"));
     for attempt in 0..attempts {
         let network = Network::new();
-        let folder = Folder::new(&format!("epoch-{attempt}"));
+        let folder = TempDir::new().unwrap();
         let one = joined(network.builder("one").forget_after(MINUTE)).await;
         let _two = joined(network.builder("two").forget_after(MINUTE)).await;
-        let back = joined(network.builder("back").forget_after(MINUTE).data_dir(&folder.0)).await;
+        let back = joined(network.builder("back").forget_after(MINUTE).data_dir(folder.path())).await;
         let map = back.map::<u32>("map");
         for value in 0..5_000 {
             let write = map.insert("key", &value);
@@ -93,8 +94,8 @@ async fn additions_rejected_out_of_order_all_fail() {
 
 #[tokio::test(start_paused = true)]
 async fn insert_then_remove_leaves_no_element_with_a_disk() {
-    let folder = Folder::new("remove");
-    let node = joined(Network::new().builder("one").data_dir(&folder.0)).await;
+    let folder = TempDir::new().unwrap();
+    let node = joined(Network::new().builder("one").data_dir(folder.path())).await;
     let set = node.set_of::<u8>("set");
 
     set.insert(&1).detach();
@@ -106,8 +107,8 @@ async fn insert_then_remove_leaves_no_element_with_a_disk() {
 
 #[tokio::test(start_paused = true)]
 async fn fill_then_clear_leaves_an_empty_set_with_a_disk() {
-    let folder = Folder::new("clear");
-    let node = joined(Network::new().builder("one").data_dir(&folder.0)).await;
+    let folder = TempDir::new().unwrap();
+    let node = joined(Network::new().builder("one").data_dir(folder.path())).await;
     let set = node.set_of::<u8>("set");
 
     set.insert(&1).detach();
@@ -290,25 +291,25 @@ async fn settled_waits_for_an_addition_that_nobody_awaits() {
 #[tokio::test(start_paused = true)]
 async fn a_killed_node_with_a_disk_can_be_started_again_immediately() {
     let network = Network::new();
-    let folder = Folder::new("again");
-    let mut node = joined(network.builder("one").data_dir(&folder.0)).await;
+    let folder = TempDir::new().unwrap();
+    let mut node = joined(network.builder("one").data_dir(folder.path())).await;
     for round in 0..20 {
         node.map::<u8>("map").insert("key", &round).await.expect("the write should succeed");
         network.kill(&node);
-        node = joined(network.builder("one").data_dir(&folder.0)).await;
+        node = joined(network.builder("one").data_dir(folder.path())).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_member_restarted_from_disk_accepts_writes_immediately() {
     let network = Network::new();
-    let folder = Folder::new("at-once");
+    let folder = TempDir::new().unwrap();
     let [_other] = network.start(["other"]).await;
-    let node = joined(network.builder("one").data_dir(&folder.0)).await;
+    let node = joined(network.builder("one").data_dir(folder.path())).await;
     node.map::<u8>("map").insert("key", &1).copies(2).await.expect("the write should succeed");
     node.stop().await.expect("the node should stop cleanly");
 
-    let node = network.builder("one").data_dir(&folder.0).start().await.expect("the node should restart");
+    let node = network.builder("one").data_dir(folder.path()).start().await.expect("the node should restart");
     let shown = node.map::<u8>("map").get("key");
     let written = node.map::<u8>("map").insert("key", &2).await;
     assert!(matches!((&shown, &written), (Ok(Some(1)), Ok(()))), "read: {shown:?}, write: {written:?}");
@@ -316,9 +317,8 @@ async fn a_member_restarted_from_disk_accepts_writes_immediately() {
 
 #[tokio::test(start_paused = true)]
 async fn unobserved_failures_are_logged_once_a_minute() {
-    let folder = Folder::new("log");
-    std::fs::create_dir_all(&folder.0).unwrap();
-    let log = std::fs::File::create(folder.0.join("log")).unwrap();
+    let folder = TempDir::new().unwrap();
+    let log = std::fs::File::create(folder.path().join("log")).unwrap();
     let _logs = log_to(tracing_subscriber::fmt().with_writer(log).finish());
     let node = joined(Network::new().builder("one").max_keys(1)).await;
     node.map::<u8>("map").insert("the only key", &1).await.unwrap();
@@ -329,7 +329,7 @@ async fn unobserved_failures_are_logged_once_a_minute() {
         sleep(SECOND).await;
     }
 
-    let log = std::fs::read_to_string(folder.0.join("log")).unwrap();
+    let log = std::fs::read_to_string(folder.path().join("log")).unwrap();
     assert_eq!(log.matches("was not awaited").count(), 2);
 }
 

@@ -8,9 +8,10 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Error, Node};
+use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Folder, MINUTE, SECOND, joined, log_to, member};
+use crate::{MINUTE, SECOND, joined, log_to, member};
 
 #[derive(Clone, Copy)]
 enum Shutdown {
@@ -60,8 +61,8 @@ async fn a_dropped_shutdown_continues_only_if_it_was_polled() {
 #[tokio::test(start_paused = true)]
 async fn a_dropped_start_leaves_no_node() {
     let network = Network::new();
-    let folder = Folder::new("dropped-start");
-    let builder = network.builder("one").data_dir(&folder.0);
+    let folder = TempDir::new().unwrap();
+    let builder = network.builder("one").data_dir(folder.path());
 
     // The future is dropped while it reads the directory, or else its node is.
     drop(builder.clone().start().now_or_never());
@@ -90,8 +91,8 @@ async fn a_shutdown_takes_at_most_ten_seconds_if_no_member_responds() {
 #[tokio::test(start_paused = true)]
 async fn a_restarted_node_reads_its_disk_immediately_and_is_ready_alone_after_30_seconds() {
     let network = Network::new();
-    let folder = Folder::new("alone");
-    let [one, two] = ["one", "two"].map(|name| network.builder(name).data_dir(&folder.0));
+    let folder = TempDir::new().unwrap();
+    let [one, two] = ["one", "two"].map(|name| network.builder(name).data_dir(folder.path()));
     let first = joined(one).await;
     let second = joined(two.clone()).await;
     second.map::<u8>("map").insert("key", &1).await.unwrap();
@@ -111,9 +112,9 @@ async fn a_restarted_node_reads_its_disk_immediately_and_is_ready_alone_after_30
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_left_joins_again_as_a_new_member() {
     let network = Network::new();
-    let folder = Folder::new("left");
+    let folder = TempDir::new().unwrap();
     let [one] = network.start(["one"]).await;
-    let builder = network.builder("two").data_dir(&folder.0);
+    let builder = network.builder("two").data_dir(folder.path());
     joined(builder.clone()).await.leave().await.unwrap();
     assert_eq!(one.members().len(), 1);
 

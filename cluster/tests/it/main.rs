@@ -30,6 +30,7 @@ use std::time::Duration;
 use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Builder, Error, Map, Member, Node};
 use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -50,21 +51,6 @@ fn log_to(subscriber: impl tracing::Subscriber + Send + Sync) -> impl Sized {
     let logs = tracing::subscriber::set_default(subscriber);
     // With a single subscriber, `tracing` lets another test's thread disable a call site for all threads.
     (logs, tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new()))
-}
-
-/// A temporary data directory.
-struct Folder(std::path::PathBuf);
-
-impl Folder {
-    fn new(name: &str) -> Self {
-        Self(std::env::temp_dir().join(format!("rumormill-cluster-{}-{name}", std::process::id())))
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -347,9 +333,9 @@ async fn an_unreachable_member_is_not_waited_for() {
 /// The next counter batch follows a disk write without a pause.
 #[tokio::test(start_paused = true)]
 async fn additions_during_a_flush_are_written_immediately_after() {
-    let folder = std::env::temp_dir().join(format!("rumormill-sums-{}", std::process::id()));
+    let folder = TempDir::new().unwrap();
     let network = Network::new();
-    let node = network.builder("one").data_dir(&folder).start().await.unwrap();
+    let node = network.builder("one").data_dir(folder.path()).start().await.unwrap();
     node.joined(MINUTE).await.unwrap();
     let visits = node.counter("visits");
 
@@ -367,7 +353,6 @@ async fn additions_during_a_flush_are_written_immediately_after() {
     assert!(began.elapsed() < Duration::from_millis(400), "{:?}", began.elapsed());
 
     node.stop().await.unwrap();
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -475,13 +460,14 @@ const SECRET: &str = "a secret that only a test uses";
 
 #[tokio::test]
 async fn a_restart_over_quic_recovers_stored_and_missed_writes() {
-    let folder = std::env::temp_dir().join(format!("rumormill-cluster-{}", std::process::id()));
+    let folder = TempDir::new().unwrap();
+    let missing = folder.path().join("data");
     let ports = ports::Ports::reserve().await;
     let [first, second] = ports.addresses();
     let list = [format!("n1@{first}"), format!("n2@{second}")];
     let start = async |name: &str, listen| {
         let node =
-            Node::builder(name).join(&list).listen(listen).secret(SECRET).data_dir(&folder).start().await.unwrap();
+            Node::builder(name).join(&list).listen(listen).secret(SECRET).data_dir(&missing).start().await.unwrap();
         node.joined(MINUTE).await.unwrap();
         node
     };
@@ -499,7 +485,6 @@ async fn a_restart_over_quic_recovers_stored_and_missed_writes() {
 
     two.stop().await.unwrap();
     one.stop().await.unwrap();
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[tokio::test]
@@ -588,16 +573,16 @@ async fn the_test_network_delays_messages_and_splits_into_groups() {
 
 #[tokio::test]
 async fn the_builder_covers_every_environment_variable() {
-    let folder = Folder::new("secret");
-    std::fs::create_dir_all(&folder.0).unwrap();
-    std::fs::write(folder.0.join("secret"), SECRET).unwrap();
+    let folder = TempDir::new().unwrap();
+    std::fs::write(folder.path().join("secret"), SECRET).unwrap();
     let builder = rumormill_cluster::Builder::default().name("n1").listen_all(["127.0.0.1:0".parse().unwrap()]);
-    let builder = builder.secret_file(folder.0.join("secret")).profile("lan").strategy("rumor").max_text_bytes(1_000);
+    let builder =
+        builder.secret_file(folder.path().join("secret")).profile("lan").strategy("rumor").max_text_bytes(1_000);
 
     for (wrong, part) in [
         (builder.clone().profile("fast"), "Allowed: adaptive"),
         (builder.clone().fanout(0), "fanout"),
-        (builder.clone().key_file(folder.0.join("secret")), "private key is invalid"),
+        (builder.clone().key_file(folder.path().join("secret")), "private key is invalid"),
     ] {
         let why = wrong.start().await.unwrap_err().to_string();
         assert!(why.contains(part), "{why}");

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Builder, Error, Node};
+use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::{Folder, MINUTE};
+use super::MINUTE;
 
 /// The store's share of the smallest budget.
 const STORE_BYTES: usize = 6 << 20;
@@ -81,8 +82,8 @@ async fn concurrent_writes_to_a_nearly_full_cluster_converge() {
 
 #[tokio::test]
 async fn a_restart_recounts_memory_and_names_the_option_if_full() {
-    let folder = Folder::new("memory");
-    let builder = || Network::new().builder("one").data_dir(&folder.0);
+    let folder = TempDir::new().unwrap();
+    let builder = || Network::new().builder("one").data_dir(folder.path());
     let node = joined(builder()).await;
     let (count, _) = fill(&node, "m").await;
     assert_eq!(count, STORE_BYTES / ENTRY_COST);
@@ -98,9 +99,9 @@ async fn a_restart_recounts_memory_and_names_the_option_if_full() {
 
 #[tokio::test]
 async fn pipelined_deletions_succeed_in_a_full_store_with_a_disk() {
-    let folder = Folder::new("memory-deletions");
+    let folder = TempDir::new().unwrap();
     let node =
-        joined(Network::new().builder("one").data_dir(&folder.0).max_store_text_bytes(3 * (5 + VALUE_BYTES))).await;
+        joined(Network::new().builder("one").data_dir(folder.path()).max_store_text_bytes(3 * (5 + VALUE_BYTES))).await;
     let (count, error) = fill(&node, "m").await;
     assert!(count == 3 && error.to_string().contains("Builder::max_store_text_bytes"), "{count} {error}");
 

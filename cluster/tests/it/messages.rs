@@ -2,26 +2,26 @@
 
 use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Error, Node};
+use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::{Folder, MINUTE, SECRET, log_to};
+use crate::{MINUTE, SECRET, log_to};
 
 /// The log of a scenario, and its result.
-async fn logged<T>(name: &str, scenario: impl Future<Output = T>) -> (String, T) {
-    let folder = Folder::new(name);
-    std::fs::create_dir_all(&folder.0).unwrap();
-    let log = std::fs::File::create(folder.0.join("log")).unwrap();
+async fn logged<T>(scenario: impl Future<Output = T>) -> (String, T) {
+    let folder = TempDir::new().unwrap();
+    let log = std::fs::File::create(folder.path().join("log")).unwrap();
     let _logs = log_to(tracing_subscriber::fmt().with_ansi(false).with_writer(log).finish());
     let result = scenario.await;
-    (std::fs::read_to_string(folder.0.join("log")).unwrap(), result)
+    (std::fs::read_to_string(folder.path().join("log")).unwrap(), result)
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_log_line_has_the_name_of_its_node() {
-    let folder = Folder::new("span-data");
-    let (log, ()) = logged("span", async {
+    let folder = TempDir::new().unwrap();
+    let (log, ()) = logged(async {
         let network = Network::new();
-        let one = network.builder("one").data_dir(&folder.0).start().await.unwrap();
+        let one = network.builder("one").data_dir(folder.path()).start().await.unwrap();
         let [two] = network.start(["two"]).await;
         two.map::<f64>("map").insert("key", &f64::NAN).detach();
         two.leave().await.unwrap();
@@ -37,7 +37,7 @@ async fn every_log_line_has_the_name_of_its_node() {
 
 #[tokio::test(start_paused = true)]
 async fn errors_and_log_lines_name_builder_options_and_no_flags() {
-    let (log, errors) = logged("flags", async {
+    let (log, errors) = logged(async {
         let network = Network::new();
         let _one = network.builder("one").cluster_name("a").max_nodes(2).start().await.unwrap();
         let two = network.builder("two").cluster_name("a").max_nodes(2).expect_members(3).start().await.unwrap();

@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 
 use rumormill_cluster::runner::identity::{new_secret, public_key};
 use rumormill_cluster::{Builder, Error, Member, Node};
+use tempfile::TempDir;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::ports::Ports;
-use crate::{Folder, MINUTE, SECOND, SECRET, joined, member};
+use crate::{MINUTE, SECOND, SECRET, joined, member};
 
 fn on_quic(name: &str, address: SocketAddr) -> Builder {
     Node::builder(name).secret(SECRET).listen(address)
@@ -88,16 +89,15 @@ async fn a_node_rejects_writes_once_a_newer_process_has_its_name() {
 
 #[tokio::test]
 async fn nodes_with_key_files_admit_only_the_listed_peers() {
-    let folder = Folder::new("keys");
-    std::fs::create_dir_all(&folder.0).unwrap();
+    let folder = TempDir::new().unwrap();
     let [one_key, two_key, _] = ["one", "two", "three"].map(|name| {
         let key = new_secret();
-        std::fs::write(folder.0.join(name), format!("{key}\n")).unwrap();
+        std::fs::write(folder.path().join(name), format!("{key}\n")).unwrap();
         format!("{name}={}", public_key(&key).unwrap())
     });
 
     // All three also have the same secret, over which the key takes precedence.
-    let with_key = |name, peer: &String| on_quic(name, any_port()).key_file(folder.0.join(name)).peers([peer]);
+    let with_key = |name, peer: &String| on_quic(name, any_port()).key_file(folder.path().join(name)).peers([peer]);
     let one = joined(with_key("one", &two_key)).await;
     let seed = [format!("one@{}", one.local_addr())];
     let three = with_key("three", &one_key).join(&seed).start().await.unwrap();

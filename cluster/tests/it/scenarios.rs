@@ -6,10 +6,11 @@ use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Error, Node};
+use tempfile::TempDir;
 use tokio::time::sleep;
 use tower::ServiceExt as _;
 
-use crate::{Folder, MINUTE};
+use crate::MINUTE;
 
 #[derive(Clone, Copy, Debug)]
 enum Write<'a> {
@@ -140,15 +141,15 @@ impl Client {
 }
 
 /// Runs a scenario on two members, once for each front end, with and without disks.
-async fn run(name: &str, scenario: impl AsyncFn(&Network, [Client; 2])) {
+async fn run(scenario: impl AsyncFn(&Network, [Client; 2])) {
     for (uses_http, has_disk) in [(false, false), (false, true), (true, false), (true, true)] {
         println!("HTTP: {uses_http}, disk: {has_disk}");
         let network = Network::new();
-        let folder = Folder::new(&format!("{name}-{uses_http}"));
+        let folder = TempDir::new().unwrap();
 
         let start = async |name| {
             let builder = network.builder(name).max_keys(8).max_text_bytes(1_000);
-            let node = if has_disk { builder.data_dir(&folder.0) } else { builder }.start().await.unwrap();
+            let node = if has_disk { builder.data_dir(folder.path()) } else { builder }.start().await.unwrap();
             node.joined(MINUTE).await.unwrap();
             Client { node, uses_http }
         };
@@ -161,7 +162,7 @@ async fn run(name: &str, scenario: impl AsyncFn(&Network, [Client; 2])) {
 
 #[tokio::test(start_paused = true)]
 async fn pipelined_writes_apply_in_order_and_replicate() {
-    run("order", async |network, [one, two]| {
+    run(async |network, [one, two]| {
         one.pipeline(&[put("a", "first"), put("a", "second"), put("b", "gone"), Write::Delete("b")]).await;
         one.pipeline(&[Write::Add(5), Write::Reset, Write::Add(2)]).await;
         one.pipeline(&[Write::Insert("x"), Write::Clear, Write::Insert("y"), Write::Insert("z"), Write::Remove("z")])
@@ -177,7 +178,7 @@ async fn pipelined_writes_apply_in_order_and_replicate() {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_with_a_ttl_expires_on_all_members() {
-    run("ttl", async |_, [one, two]| {
+    run(async |_, [one, two]| {
         one.pipeline(&[Write::Put { key: "a", value: "lease", ttl_s: Some(30), copies: 2 }]).await;
         sleep(Duration::from_secs(29)).await;
         assert_eq!(two.state().await.map, [("a".into(), "lease".into())]);
@@ -189,7 +190,7 @@ async fn a_key_with_a_ttl_expires_on_all_members() {
 
 #[tokio::test(start_paused = true)]
 async fn writes_beyond_the_limits_change_nothing() {
-    run("limits", async |_, [one, _two]| {
+    run(async |_, [one, _two]| {
         let value = "x".repeat(1_001);
         assert_eq!(one.write(put("a", &value)).await, Outcome::TooLong);
         let with_ttl = Write::Put { key: "a", value: &value[..1_000], ttl_s: Some(30), copies: 1 };
@@ -213,7 +214,7 @@ async fn writes_beyond_the_limits_change_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_without_enough_copies_is_unconfirmed_and_stays() {
-    run("copies", async |network, [one, two]| {
+    run(async |network, [one, two]| {
         network.cut_off(&two.node);
         let write = Write::Put { key: "a", value: "kept", ttl_s: None, copies: 2 };
         assert_eq!(one.write(write).await, Outcome::Unconfirmed);
@@ -227,7 +228,7 @@ async fn a_write_without_enough_copies_is_unconfirmed_and_stays() {
 
 #[tokio::test(start_paused = true)]
 async fn removed_and_stopped_nodes_are_not_ready_and_reject_writes() {
-    run("removed", async |_, [one, two]| {
+    run(async |_, [one, two]| {
         assert!(one.is_ready().await && two.is_ready().await);
 
         one.node.remove_member("two").await.unwrap();

@@ -13,7 +13,7 @@ use crate::support::{Folder, Node, SECRET, binary, exists, until};
 pub(crate) fn start(folder: &Folder, config: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
     fs::write(folder.at("node.toml"), config).unwrap();
     let mut command = binary(&["--name=n1", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--config=node.toml"]);
-    command.current_dir(&folder.0).env("RUMORMILL_SECRET", SECRET).env("XDG_STATE_HOME", &folder.0);
+    command.current_dir(folder.path()).env("RUMORMILL_SECRET", SECRET).env("XDG_STATE_HOME", folder.path());
     command.envs(variables.iter().copied());
     let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
 

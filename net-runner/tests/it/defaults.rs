@@ -62,7 +62,7 @@ fn a_node_keeps_its_data_in_the_state_directory() {
         ("relative".into(), "home/.local/state/rumormill"),
     ] {
         let mut command = binary(&SINGLE);
-        command.current_dir(&folder.0).env("HOME", &home).env("XDG_STATE_HOME", state_home);
+        command.current_dir(folder.path()).env("HOME", &home).env("XDG_STATE_HOME", state_home);
 
         assert_eq!(ask_once(&folder, &mut command, "SET plan gold"), "+OK");
         assert_eq!(ask_once(&folder, &mut command, "GET plan"), "gold");
@@ -74,7 +74,7 @@ fn a_node_keeps_its_data_in_the_state_directory() {
 fn off_keeps_the_data_in_memory() {
     let folder = Folder::new("no-directory");
     let mut command = node_in(&folder, &SINGLE);
-    command.current_dir(&folder.0).args(["--data-dir", "off"]);
+    command.current_dir(folder.path()).args(["--data-dir", "off"]);
 
     assert_eq!(ask_once(&folder, &mut command, "SET plan gold"), "+OK");
 

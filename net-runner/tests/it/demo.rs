@@ -8,7 +8,7 @@ use crate::support::{Folder, Signal, binary, kill, limited, until};
 
 /// The number of processes with this directory in their command line.
 fn processes(folder: &Folder) -> usize {
-    let folder = folder.0.to_str().unwrap();
+    let folder = folder.path().to_str().unwrap();
     if !cfg!(target_os = "linux") {
         let all = Command::new("ps").args(["-A", "-ww", "-o", "command="]).output().unwrap();
         return String::from_utf8_lossy(&all.stdout).lines().filter(|line| line.contains(folder)).count();
@@ -20,7 +20,7 @@ fn processes(folder: &Folder) -> usize {
 }
 
 fn is_empty(folder: &Folder) -> bool {
-    fs::read_dir(&folder.0).unwrap().next().is_none()
+    fs::read_dir(folder.path()).unwrap().next().is_none()
 }
 
 #[test]

@@ -55,7 +55,7 @@ pub(crate) fn connect(address: SocketAddr) -> Resp {
 /// The binary, with its default data directory in the folder.
 pub(crate) fn node_in(folder: &Folder, args: &[&str]) -> Command {
     let mut command = binary(args);
-    command.env("XDG_STATE_HOME", &folder.0);
+    command.env("XDG_STATE_HOME", folder.path());
     command
 }
 

@@ -252,7 +252,7 @@ fn no_error_quotes_a_secret() {
             };
         }
 
-        let done = command.env("RUMORMILL_NAME", "n1").current_dir(&folder.0).output().unwrap();
+        let done = command.env("RUMORMILL_NAME", "n1").current_dir(folder.path()).output().unwrap();
         let text = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
         let is_quoted = text.contains(&secret) || text.contains(decimal.trim_matches(['[', ']']));
         if is_quoted || !text.contains(expected) {

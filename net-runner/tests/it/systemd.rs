@@ -67,7 +67,7 @@ fn the_unit_and_its_drop_in_pass_the_secret_and_the_tokens() {
     let root = Folder::new("credentials");
     let credentials = load_credentials(&root);
     let assignments = directives().into_iter().filter(|(name, _)| name == "Environment");
-    let assignments: Vec<_> = assignments.map(|(_, value)| expand(&value, root.0.to_str().unwrap())).collect();
+    let assignments: Vec<_> = assignments.map(|(_, value)| expand(&value, root.path().to_str().unwrap())).collect();
     let mut variables: Vec<_> = assignments.iter().map(|assignment| assignment.split_once('=').unwrap()).collect();
     variables.push(("CREDENTIALS_DIRECTORY", &credentials));
 

@@ -5,37 +5,25 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use tempfile::TempDir;
+
 use crate::support::{Finished, Node, TIMEOUT, assert_error};
 
-/// A temporary directory for one test.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new(name: &str) -> Self {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-
-    fn path(&self) -> &str {
-        self.0.to_str().unwrap()
-    }
-
-    /// The log file of node `n1`.
-    fn records(&self) -> PathBuf {
-        self.0.join("n1/records")
-    }
+fn temp_dir() -> TempDir {
+    TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+fn path(folder: &TempDir) -> &str {
+    folder.path().to_str().unwrap()
 }
 
-fn start(folder: &Folder, nodes: usize) -> Node {
-    Node::start(nodes, &["--data-dir", folder.path()])
+/// The log file of node `n1`.
+fn log_file(folder: &TempDir) -> PathBuf {
+    folder.path().join("n1/records")
+}
+
+fn start(folder: &TempDir, nodes: usize) -> Node {
+    Node::start(nodes, &["--data-dir", path(folder)])
 }
 
 fn kill(node: Node) {
@@ -45,8 +33,8 @@ fn kill(node: Node) {
 
 /// A node that receives `init` and exits without a reply, because it cannot use its directory.
 #[track_caller]
-fn refused(folder: &Folder) -> Finished {
-    let mut node = Node::spawn(&["--data-dir", folder.path()]);
+fn refused(folder: &TempDir) -> Finished {
+    let mut node = Node::spawn(&["--data-dir", path(folder)]);
     node.send(r#"{"src":"c1","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#);
     let finished = node.finish();
     assert!(!finished.status.success() && finished.stdout.is_empty(), "{finished:?}");
@@ -92,7 +80,7 @@ fn send_broadcasts(node: &mut Node, count: usize) {
 
 #[test]
 fn acknowledged_writes_survive_a_kill() {
-    let folder = Folder::new("kill");
+    let folder = temp_dir();
     let mut node = start(&folder, 1);
     write_everything(&mut node);
 
@@ -109,7 +97,7 @@ fn acknowledged_writes_survive_a_kill() {
 
 #[test]
 fn killing_the_whole_cluster_loses_nothing() {
-    let folder = Folder::new("cluster");
+    let folder = temp_dir();
     let mut node = start(&folder, 3);
     write_everything(&mut node);
     kill(node);
@@ -122,7 +110,7 @@ fn killing_the_whole_cluster_loses_nothing() {
 
 #[test]
 fn all_writes_are_acknowledged_and_durable_at_end_of_input() {
-    let folder = Folder::new("end");
+    let folder = temp_dir();
     let mut node = start(&folder, 1);
 
     send_broadcasts(&mut node, 20_000);
@@ -135,7 +123,7 @@ fn all_writes_are_acknowledged_and_durable_at_end_of_input() {
 
 #[test]
 fn a_second_process_on_the_same_directory_is_refused() {
-    let folder = Folder::new("lock");
+    let folder = temp_dir();
     let mut node = start(&folder, 1);
     let finished = refused(&folder);
     assert!(finished.stderr.contains("n1") && finished.stderr.contains("another process"), "{}", finished.stderr);
@@ -147,29 +135,29 @@ fn a_second_process_on_the_same_directory_is_refused() {
 
 #[test]
 fn the_directory_of_another_node_is_rejected_unchanged() {
-    let folder = Folder::new("foreign");
-    let mut other = Node::spawn(&["--data-dir", folder.path()]);
+    let folder = temp_dir();
+    let mut other = Node::spawn(&["--data-dir", path(&folder)]);
     other.allow_source("n2");
     other.send(r#"{"src":"c1","dest":"n2","body":{"type":"init","msg_id":1,"node_id":"n2","node_ids":["n2"]}}"#);
     other.reply();
     kill(other);
 
-    fs::rename(folder.0.join("n2"), folder.0.join("n1")).unwrap();
-    let before = fs::read(folder.records()).unwrap();
+    fs::rename(folder.path().join("n2"), folder.path().join("n1")).unwrap();
+    let before = fs::read(log_file(&folder)).unwrap();
     let finished = refused(&folder);
 
     assert!(finished.stderr.contains("n2"), "{}", finished.stderr);
-    assert!(before == fs::read(folder.records()).unwrap());
+    assert!(before == fs::read(log_file(&folder)).unwrap());
 }
 
 #[test]
 fn a_directory_of_another_cluster_gets_error_22() {
-    let folder = Folder::new("members");
+    let folder = temp_dir();
     let mut node = start(&folder, 2);
     write_everything(&mut node);
     kill(node);
 
-    let mut node = Node::spawn(&["--data-dir", folder.path()]);
+    let mut node = Node::spawn(&["--data-dir", path(&folder)]);
     let other = r#""type":"init","node_id":"n1","node_ids":["n1","n3","n4"]"#;
     node.expect_error(other, 22, &["other node_ids"]);
     node.expect_error(other, 22, &["other node_ids"]);
@@ -182,13 +170,13 @@ fn a_directory_of_another_cluster_gets_error_22() {
 
 #[test]
 fn a_restart_combines_current_and_stored_members() {
-    let folder = Folder::new("today");
+    let folder = temp_dir();
     let mut node = start(&folder, 2);
     write_everything(&mut node);
     kill(node);
 
     for ids in [r#"["n3","n2","n1"]"#, r#"["n1","n2"]"#, r#"["n4","n1","n3"]"#] {
-        let mut node = Node::spawn(&["--data-dir", folder.path()]);
+        let mut node = Node::spawn(&["--data-dir", path(&folder)]);
         node.allow_destination("n2");
         node.allow_destination("n3");
 
@@ -204,27 +192,27 @@ fn a_restart_combines_current_and_stored_members() {
 
 #[test]
 fn an_uncreatable_directory_is_named_in_the_error() {
-    let folder = Folder::new("file");
-    fs::write(folder.0.join("n1"), "no folder").unwrap();
+    let folder = temp_dir();
+    fs::write(folder.path().join("n1"), "no folder").unwrap();
     let finished = refused(&folder);
     assert!(finished.stderr.contains("n1"), "{}", finished.stderr);
 }
 
 #[test]
 fn a_corrupt_byte_is_rejected_or_harmless() {
-    let folder = Folder::new("damage");
+    let folder = temp_dir();
     let mut node = start(&folder, 1);
     write_everything(&mut node);
     kill(node);
 
-    let records = fs::read(folder.records()).unwrap();
+    let records = fs::read(log_file(&folder)).unwrap();
     let mut refusals = 0;
     // The store's own tests corrupt every byte.
     for at in (0..records.len()).step_by(records.len() / 150) {
         let mut damaged = records.clone();
         damaged[at] ^= 1 << (at % 8);
-        fs::write(folder.records(), &damaged).unwrap();
-        let mut node = Node::spawn(&["--data-dir", folder.path()]);
+        fs::write(log_file(&folder), &damaged).unwrap();
+        let mut node = Node::spawn(&["--data-dir", path(&folder)]);
         node.send(r#"{"src":"c1","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#);
 
         match node.next_line(TIMEOUT) {
@@ -247,15 +235,15 @@ fn a_corrupt_byte_is_rejected_or_harmless() {
 #[test]
 #[ignore = "needs permission to mount a file system; the gate runs it"]
 fn a_full_disk_rejects_writes_until_space_is_freed() {
-    let folder = Folder::new("full");
-    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=1m", "tmpfs", folder.path()]).output();
+    let folder = temp_dir();
+    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=1m", "tmpfs", path(&folder)]).output();
     assert!(mounted.as_ref().is_ok_and(|mounted| mounted.status.success()), "{mounted:?}");
     let mut node = start(&folder, 1);
     write_everything(&mut node);
 
     // Another file fills the rest of the disk.
     let mut size = 4 << 20;
-    let filler = folder.0.join("filler");
+    let filler = folder.path().join("filler");
     let mut fill = vec![0_u8; 0];
     while size >= 1 {
         fill.resize(fill.len() + size, 1);
@@ -305,16 +293,16 @@ fn assert_has_acknowledged(node: &mut Node, values: usize) {
 }
 
 /// Starts a node whose disk has the faults named by the files in `faults`.
-fn with_faults(folder: &Folder, faults: &Folder) -> Node {
-    let library =
-        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("disk-{}.so", faults.0.file_name().unwrap().display()));
+fn with_faults(folder: &TempDir, faults: &TempDir) -> Node {
+    let library = Path::new(env!("CARGO_TARGET_TMPDIR"))
+        .join(format!("disk-{}.so", faults.path().file_name().unwrap().display()));
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/support/disk.c");
     let built =
         Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(source).arg("-ldl").status();
     assert!(built.unwrap().success(), "cc should build the fault injection library");
 
-    let env = [("LD_PRELOAD", library.to_str().unwrap()), ("DISK_FAULTS", faults.path())];
-    let mut node = Node::spawn_with_env(&["--data-dir", folder.path()], &env);
+    let env = [("LD_PRELOAD", library.to_str().unwrap()), ("DISK_FAULTS", path(faults))];
+    let mut node = Node::spawn_with_env(&["--data-dir", path(folder)], &env);
     node.init(2);
     node
 }
@@ -322,12 +310,12 @@ fn with_faults(folder: &Folder, faults: &Folder) -> Node {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn a_stalled_disk_delays_only_acknowledgements() {
-    let folder = Folder::new("stall");
-    let faults = Folder::new("stall-faults");
+    let folder = temp_dir();
+    let faults = temp_dir();
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
 
-    fs::write(faults.0.join("stall"), "").unwrap();
+    fs::write(faults.path().join("stall"), "").unwrap();
     let (line, held) = node.request(r#""type":"broadcast","message":3"#);
     node.send(&line);
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","inc":5,"digest":{"n2@5":1},"data":[["n2@5",0,77]],"want":1,"msg_id":1}}"#);
@@ -350,7 +338,7 @@ fn a_stalled_disk_delays_only_acknowledgements() {
     let has_staged_value = |text: &str| text.contains("[\"n1") && text.contains(", 3]");
     assert!(!node.peer_lines.iter().any(|line| has_staged_value(&line.text)));
 
-    fs::remove_file(faults.0.join("stall")).unwrap();
+    fs::remove_file(faults.path().join("stall")).unwrap();
     assert_eq!(node.reply().in_reply_to(), Some(held));
 }
 
@@ -376,12 +364,12 @@ fn assert_has_key_and_counter(node: &mut Node) {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn a_failed_sync_exits_and_loses_no_acknowledged_write() {
-    let folder = Folder::new("fail");
-    let faults = Folder::new("fail-faults");
+    let folder = temp_dir();
+    let faults = temp_dir();
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
 
-    fs::write(faults.0.join("fail"), "").unwrap();
+    fs::write(faults.path().join("fail"), "").unwrap();
     let (line, _) = node.request(r#""type":"broadcast","message":3"#);
     node.send(&line);
     let finished = node.finish();
@@ -398,12 +386,12 @@ fn a_failed_sync_exits_and_loses_no_acknowledged_write() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn reads_continue_while_the_staging_queue_is_full() {
-    let folder = Folder::new("backlog");
-    let faults = Folder::new("backlog-faults");
+    let folder = temp_dir();
+    let faults = temp_dir();
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
 
-    fs::write(faults.0.join("stall"), "").unwrap();
+    fs::write(faults.path().join("stall"), "").unwrap();
     // More changes than can be staged.
     send_broadcasts(&mut node, 17_000);
     for _ in 0..20 {
@@ -416,22 +404,22 @@ fn reads_continue_while_the_staging_queue_is_full() {
         let line = node.next_line(TIMEOUT).expect("reads should not wait for the disk");
         answered += u32::from(line.kind() == "kv_read_ok");
     }
-    fs::remove_file(faults.0.join("stall")).unwrap();
+    fs::remove_file(faults.path().join("stall")).unwrap();
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn a_slow_disk_does_not_prevent_the_final_push() {
-    let folder = Folder::new("slow-end");
-    let faults = Folder::new("slow-end-faults");
+    let folder = temp_dir();
+    let faults = temp_dir();
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
 
-    fs::write(faults.0.join("stall"), "").unwrap();
+    fs::write(faults.path().join("stall"), "").unwrap();
     let (line, _) = node.request(r#""type":"broadcast","message":333"#);
     node.send(&line);
 
-    let stall = faults.0.join("stall");
+    let stall = faults.path().join("stall");
     // A process that is suspended for this long drops its queued input.
     let heals = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(5_500));
@@ -446,8 +434,8 @@ fn a_slow_disk_does_not_prevent_the_final_push() {
 #[test]
 fn a_directory_with_more_than_the_capacity_opens_with_the_same_options_and_with_the_keyspace() {
     for capacity in ["--max-keys=4", "--max-store-text-bytes=20"] {
-        let folder = Folder::new("headroom");
-        let options = ["--data-dir", folder.path(), capacity];
+        let folder = temp_dir();
+        let options = ["--data-dir", path(&folder), capacity];
         let entries = Vec::from_iter((10..28).map(|number| format!(r#"["w","key{number}",1,{number}]"#))).join(",");
 
         let mut node = Node::start(2, &options);
@@ -493,11 +481,11 @@ fn the_default_node_starts_with_little_address_space() {
 
 #[test]
 fn a_named_set_that_exceeds_the_payload_is_read_whole() {
-    let folder = Folder::new("large-set");
+    let folder = temp_dir();
     // With their quotes and commas, these take 80 kB. The default payload has 64 KiB.
     let elements: Vec<String> = (0..2_000).map(|number| format!("{number:036}")).collect();
 
-    for options in [&[][..], &["--data-dir", folder.path()], &["--feature-level", "2"]] {
+    for options in [&[][..], &["--data-dir", path(&folder)], &["--feature-level", "2"]] {
         let mut node = Node::start(1, options);
         node.ask(r#""type":"set_add","set":"other","element":1"#);
         for element in &elements {

@@ -3,28 +3,17 @@
 use std::fs::{self, OpenOptions};
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Config, Node, Now};
 use rumormill_store::node::Disk;
 use rumormill_store::{AppendError, Directory, LogFile, OpenError, ReadError};
+use tempfile::TempDir;
 
-/// A temporary directory for one test.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new(name: &str) -> Folder {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
-        Folder(path)
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+fn temp_dir() -> TempDir {
+    TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
 fn records(directory: &Directory) -> Vec<(u64, Vec<u8>)> {
@@ -39,38 +28,39 @@ fn records(directory: &Directory) -> Vec<(u64, Vec<u8>)> {
 
 #[test]
 fn every_node_id_gets_its_own_directory() {
-    let parent = Folder::new("own");
+    let root = temp_dir();
+    let parent = root.path().join("missing");
     let ids = ["n1", "N1", "", "..", "a/b", "a%2fb", "ä", "n1\0"];
 
     for (id, bytes) in ids.iter().zip(1_u8..) {
-        let mut directory = Directory::open(&parent.0, id).unwrap();
+        let mut directory = Directory::open(&parent, id).unwrap();
         assert_eq!(directory.next_number(), 1, "{id:?}");
-        assert_eq!(directory.path().parent(), Some(&*parent.0), "{id:?}");
+        assert_eq!(directory.path().parent(), Some(&*parent), "{id:?}");
         directory.append(1, &[bytes], 0).unwrap();
     }
 
     for (id, bytes) in ids.iter().zip(1_u8..) {
-        assert_eq!(records(&Directory::open(&parent.0, id).unwrap()), [(1, vec![bytes])], "{id:?}");
+        assert_eq!(records(&Directory::open(&parent, id).unwrap()), [(1, vec![bytes])], "{id:?}");
     }
 }
 
 #[test]
 fn a_directory_stays_locked_after_its_lock_file_was_deleted() {
-    let parent = Folder::new("unlinked");
-    let mut directory = Directory::open(&parent.0, "n1").unwrap();
+    let parent = temp_dir();
+    let mut directory = Directory::open(parent.path(), "n1").unwrap();
     directory.append(1, b"kept", 0).unwrap();
 
     fs::remove_file(directory.path().join("lock")).unwrap();
 
-    assert!(matches!(Directory::open(&parent.0, "n1"), Err(OpenError::InUse(_))));
+    assert!(matches!(Directory::open(parent.path(), "n1"), Err(OpenError::InUse(_))));
     drop(directory);
-    assert_eq!(records(&Directory::open(&parent.0, "n1").unwrap()), [(1, b"kept".to_vec())]);
+    assert_eq!(records(&Directory::open(parent.path(), "n1").unwrap()), [(1, b"kept".to_vec())]);
 }
 
 #[test]
 fn a_next_log_is_locked_while_it_is_written_and_deleted_by_a_restart() {
-    let parent = Folder::new("next");
-    let mut disk = Disk::new(Some(parent.0.clone()));
+    let parent = temp_dir();
+    let mut disk = Disk::new(Some(parent.path().into()));
     let mut node = Node::<Heap>::new(Config { durable: true, ..Config::default() }).unwrap();
     drop(node.recover("n1", ["n1"]).unwrap());
     disk.recover(&mut node, || Now::monotonic_ms(0)).unwrap();
@@ -78,11 +68,11 @@ fn a_next_log_is_locked_while_it_is_written_and_deleted_by_a_restart() {
 
     disk.switch_to(LogFile::Next, "n1").unwrap();
     fs::remove_file(folder.join("lock")).unwrap();
-    assert!(matches!(Directory::open(&parent.0, "n1"), Err(OpenError::InUse(_))));
+    assert!(matches!(Directory::open(parent.path(), "n1"), Err(OpenError::InUse(_))));
     assert!(LogFile::Next.path(&folder).exists());
 
     drop(disk);
-    Directory::open(&parent.0, "n1").unwrap();
+    Directory::open(parent.path(), "n1").unwrap();
     assert!(!LogFile::Next.path(&folder).exists());
 }
 
@@ -97,19 +87,19 @@ fn a_second_process_is_rejected_with_the_path() {
         return;
     }
 
-    let parent = Folder::new("lock");
+    let parent = temp_dir();
     let second = || {
         let name = "directory::a_second_process_is_rejected_with_the_path";
         let output = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", name, "--nocapture"])
-            .env("RUMORMILL_STORE_SECOND", &parent.0)
+            .env("RUMORMILL_STORE_SECOND", parent.path())
             .output()
             .unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
 
-    let directory = Directory::open(&parent.0, "n1").unwrap();
-    let refusal = format!("another process uses the data directory {}/n1", parent.0.display());
+    let directory = Directory::open(parent.path(), "n1").unwrap();
+    let refusal = format!("another process uses the data directory {}/n1", parent.path().display());
     let output_text = second();
     assert!(output_text.contains(&refusal), "{output_text}");
 
@@ -131,12 +121,12 @@ fn durable_records_survive_a_kill() {
         }
     }
 
-    let parent = Folder::new("kill");
+    let parent = temp_dir();
     let mut durable = 0;
     for round in 0..10 {
         let mut process = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "directory::durable_records_survive_a_kill", "--nocapture"])
-            .env("RUMORMILL_STORE_KILLED", &parent.0)
+            .env("RUMORMILL_STORE_KILLED", parent.path())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -151,7 +141,7 @@ fn durable_records_survive_a_kill() {
         }
         process.wait().unwrap();
 
-        let directory = Directory::open(&parent.0, "n1").unwrap();
+        let directory = Directory::open(parent.path(), "n1").unwrap();
         let last = directory.next_number() - 1;
         // One more record may have become durable before its number was printed.
         assert!(durable > 0 && (durable..=durable + 1).contains(&last), "{durable} was durable, {last} was recovered");
@@ -163,36 +153,36 @@ fn durable_records_survive_a_kill() {
 
 #[test]
 fn a_foreign_directory_or_version_is_rejected_unchanged() {
-    let parent = Folder::new("foreign");
-    drop(Directory::open(&parent.0, "n1").unwrap());
-    fs::rename(parent.0.join("n1"), parent.0.join("n2")).unwrap();
-    let file = parent.0.join("n2/records");
+    let parent = temp_dir();
+    drop(Directory::open(parent.path(), "n1").unwrap());
+    fs::rename(parent.path().join("n1"), parent.path().join("n2")).unwrap();
+    let file = parent.path().join("n2/records");
     let before = fs::read(&file).unwrap();
 
-    let refusal = Directory::open(&parent.0, "n2").unwrap_err();
+    let refusal = Directory::open(parent.path(), "n2").unwrap_err();
     assert!(matches!(&refusal, OpenError::Foreign(_, node) if node == "n1"), "{refusal}");
     assert!(fs::read(&file).unwrap() == before);
 
     // The format version is at offset 16.
     OpenOptions::new().write(true).open(&file).unwrap().write_all_at(&[1], 16).unwrap();
-    let refusal = Directory::open(&parent.0, "n2").unwrap_err();
+    let refusal = Directory::open(parent.path(), "n2").unwrap_err();
     assert!(matches!(refusal, OpenError::Version(_, 1)), "{refusal}");
 }
 
 #[test]
 fn creation_is_retried_but_an_empty_log_is_corrupt() {
-    let parent = Folder::new("unfinished");
-    let folder = parent.0.join("n1");
+    let parent = temp_dir();
+    let folder = parent.path().join("n1");
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("records.new"), b"the beginning of a file").unwrap();
 
-    let mut directory = Directory::open(&parent.0, "n1").unwrap();
+    let mut directory = Directory::open(parent.path(), "n1").unwrap();
     directory.append(1, b"one", 0).unwrap();
     drop(directory);
 
     // `records` only ever names a complete file, so an empty one is corrupt.
     fs::write(folder.join("records"), b"").unwrap();
-    let refusal = Directory::open(&parent.0, "n1").unwrap_err();
+    let refusal = Directory::open(parent.path(), "n1").unwrap_err();
     assert!(matches!(refusal, OpenError::Damaged(..)), "{refusal}");
     assert_eq!(fs::metadata(folder.join("records")).unwrap().len(), 0);
 }
@@ -204,15 +194,14 @@ fn creation_is_retried_but_an_empty_log_is_corrupt() {
 #[test]
 #[ignore = "needs permission to mount a file system; the gate runs it"]
 fn a_full_file_system_rejects_records_until_space_is_freed() {
-    let parent = Folder::new("full");
-    fs::create_dir_all(&parent.0).unwrap();
-    let mount = Command::new("mount").args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(&parent.0).output();
+    let parent = temp_dir();
+    let mount = Command::new("mount").args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(parent.path()).output();
     assert!(mount.as_ref().is_ok_and(|output| output.status.success()), "{mount:?}");
 
     // A failure must not leave the file system mounted.
     let result = std::panic::catch_unwind(|| {
-        fs::write(parent.0.join("other"), vec![1; 2 << 20]).unwrap();
-        let mut directory = Directory::open(&parent.0, "n1").unwrap();
+        fs::write(parent.path().join("other"), vec![1; 2 << 20]).unwrap();
+        let mut directory = Directory::open(parent.path(), "n1").unwrap();
         let bytes = vec![7; 50_000];
 
         let refusal = loop {
@@ -226,12 +215,12 @@ fn a_full_file_system_rejects_records_until_space_is_freed() {
         assert!(number > 10, "the disk filled up after only {number} records");
         assert!(matches!(directory.append(number, &bytes, 0), Err(AppendError::NoRoom)));
 
-        fs::write(parent.0.join("other"), []).unwrap();
+        fs::write(parent.path().join("other"), []).unwrap();
         directory.append(number, &bytes, 0).unwrap();
         drop(directory);
-        assert_eq!(records(&Directory::open(&parent.0, "n1").unwrap()).len() as u64, number);
+        assert_eq!(records(&Directory::open(parent.path(), "n1").unwrap()).len() as u64, number);
     });
 
-    assert!(Command::new("umount").arg("-l").arg(&parent.0).status().unwrap().success());
+    assert!(Command::new("umount").arg("-l").arg(parent.path()).status().unwrap().success());
     result.unwrap();
 }

@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::LazyLock;
 
+use tempfile::TempDir;
+
 use super::host::{ARGS, OUTPUT};
 
 const NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/nodes");
@@ -49,30 +51,17 @@ static PYTHON: LazyLock<String> = LazyLock::new(|| {
     String::from_utf8(found.stdout).unwrap()
 });
 
-/// A temporary folder for the files of one test.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new() -> Self {
-        let path = std::env::temp_dir().join(format!("lab-{:09}", super::fresh_seed()));
-        fs::create_dir(&path).unwrap();
-        std::os::unix::fs::symlink(&*PYTHON, path.join("python3")).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
 thread_local! {
-    static FOLDER: Folder = Folder::new();
+    /// The files of one test.
+    static FOLDER: TempDir = {
+        let folder = TempDir::with_prefix("lab-").unwrap();
+        std::os::unix::fs::symlink(&*PYTHON, folder.path().join("python3")).unwrap();
+        folder
+    };
 }
 
 pub(super) fn path(name: &str) -> PathBuf {
-    FOLDER.with(|folder| folder.0.join(name))
+    FOLDER.with(|folder| folder.path().join(name))
 }
 
 /// Returns the exit status, and the output with any error. In `command`, `@name` is the test's file of that name.

@@ -6,7 +6,7 @@ pub(crate) mod resp;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{Mutex, mpsc};
 use std::thread;
@@ -23,25 +23,20 @@ pub(crate) const SECRET: &str = "a secret that only a test uses";
 /// A timeout that is generous on any machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A temporary directory.
-pub(crate) struct Folder(pub(crate) PathBuf);
+/// A temporary directory whose paths are strings, for use in arguments.
+pub(crate) struct Folder(TempDir);
 
 impl Folder {
     pub(crate) fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("rumormill-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        std::fs::create_dir_all(&path).unwrap();
-        Self(path)
+        Self(TempDir::with_prefix(format!("rumormill-{name}-")).unwrap())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
     }
 
     pub(crate) fn at(&self, name: &str) -> String {
-        self.0.join(name).display().to_string()
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        self.path().join(name).display().to_string()
     }
 }
 
