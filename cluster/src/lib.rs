@@ -150,7 +150,7 @@
 // Module headers describe the other paths: `peers/mod.rs` a join, and `quorum/mod.rs` the confirmation of a Redis command
 // by a majority. The crate `rumormill-redis` runs those commands, through `front_end.rs`.
 //
-// From the bottom layer to the top. A module may only use those before it, which `tests/it/layering.rs` checks.
+// From the bottom layer to the top. A module may only use those before it, which `testing/layers` checks.
 #[warn(missing_docs)]
 mod error;
 

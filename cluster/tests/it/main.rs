@@ -7,7 +7,6 @@ mod deletion;
 mod eviction;
 mod faults;
 mod key;
-mod layering;
 mod lifecycle;
 mod member_eviction;
 mod memory;

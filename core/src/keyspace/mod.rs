@@ -22,7 +22,8 @@
 //! Start at `engine/mod.rs` for the protocol, and at `typed/mod.rs` for the data model. The fields that the keyspace
 //! adds to a message are in `header.rs` and `wire`, because every node has to recognize them.
 //!
-//! `core/tests/it/layering.rs` lists everything in this folder that the rest of the crate may use.
+//! Keep an item at most `pub(in crate::keyspace)` unless other code needs it: a reader of the gossip node has to step
+//! over each use. `testing/layers/core.rs` checks the imports of each part.
 
 pub(crate) mod engine;
 pub(crate) mod journal;

@@ -9,7 +9,6 @@ mod disk;
 mod faults;
 mod keyspace;
 mod laws;
-mod layering;
 mod membership;
 mod plain;
 mod relay;

@@ -9,7 +9,6 @@ mod disks;
 mod experiments;
 mod explore;
 mod kafka;
-mod layering;
 mod replay;
 mod samples;
 mod sim;

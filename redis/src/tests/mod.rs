@@ -5,7 +5,6 @@ mod command_table;
 mod eviction;
 mod faults;
 mod large_values;
-mod layering;
 mod limits;
 mod memory;
 mod monitoring;
