@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Install Rust and cargo-fuzz
@@ -25,7 +25,7 @@ jobs:
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
           cargo install --locked cargo-fuzz@0.13.2
       - name: Restore the inputs that the fuzzer found in earlier nights
-        uses: actions/cache@v5
+        uses: actions/cache@v6
         with:
           path: fuzz/target/soak
           key: soak-${{ github.run_id }}
@@ -34,7 +34,7 @@ jobs:
         run: testing/soak 90
       - name: Keep the logs and inputs of the failures
         if: failure()
-        uses: actions/upload-artifact@v6
+        uses: actions/upload-artifact@v7
         with:
           name: soak
           path: results/soak
