@@ -8,6 +8,7 @@
 //! Alternative implementations run in the same group for comparison. The benchmark first verifies that all decoders
 //! return the same results.
 
+use std::assert_matches;
 use std::collections::HashSet;
 use std::fmt;
 use std::hint::black_box;
@@ -380,7 +381,7 @@ fn encode(c: &mut Criterion) {
         bench.node.poll_transmit(LATER, &mut bench.output)
     };
     let mut bench = waiting_gossip();
-    assert!(matches!(poll_one(&mut bench), Ok(Some(Transmit::Gossip(_)))));
+    assert_matches!(poll_one(&mut bench), Ok(Some(Transmit::Gossip(_))));
     group.throughput(Throughput::Bytes(bench.output.len() as u64));
     group.bench_function("gossip_100", |b| b.iter_batched_ref(waiting_gossip, poll_one, BatchSize::LargeInput));
     group.finish();

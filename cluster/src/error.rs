@@ -116,7 +116,7 @@ impl UnobservedErrors {
         if logged_at.get(&discriminant(error)).is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             logged_at.insert(discriminant(error), Instant::now());
             drop(logged_at);
-            let cause = std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
+            let cause = std::error::Error::source(error).map_or_default(|cause| format!(": {cause}"));
             self.span.in_scope(|| tracing::warn!("a write that was not awaited has failed: {error}{cause}"));
         }
     }

@@ -5,6 +5,7 @@
 //! The predictor agrees with the decoder regardless of the lines it has seen before. Entries cached during validation
 //! equal the entries decoded from the line a second time.
 
+use std::assert_matches;
 use std::borrow::Cow;
 use std::fmt;
 
@@ -118,8 +119,9 @@ fn check_line(line: &[u8]) {
     let mut message = Message::new();
     let outcome = message.decode(line);
     let Some((text, value)) = reference(line) else {
-        assert!(
-            matches!(outcome, Err(Malformed::Syntax { .. } | Malformed::TooDeep)),
+        assert_matches!(
+            outcome,
+            Err(Malformed::Syntax { .. } | Malformed::TooDeep),
             "{outcome:?}, but serde_json does not read {}",
             line.escape_ascii()
         );

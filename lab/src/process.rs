@@ -613,7 +613,7 @@ fn read_window(log: &Path, from: u64) -> Option<String> {
     log.seek(SeekFrom::Start(from)).ok()?;
     let mut bytes = Vec::new();
     log.take(LOG_SEARCH_BYTES).read_to_end(&mut bytes).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    Some(String::from_utf8_lossy_owned(bytes))
 }
 
 /// Signals a process and its descendants, which may have exited already.

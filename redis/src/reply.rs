@@ -1,5 +1,6 @@
 //! Encodes replies in RESP2 or RESP3.
 
+use core::fmt::NumBuffer;
 use std::borrow::Cow;
 
 use super::error::{Error, Result};
@@ -145,7 +146,7 @@ impl Replies {
     #[inline]
     fn header(&mut self, marker: u8, number: i64) {
         self.bytes.push(marker);
-        self.bytes.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+        self.bytes.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
         self.bytes.extend_from_slice(b"\r\n");
     }
 }

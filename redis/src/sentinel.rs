@@ -155,7 +155,7 @@ impl<'s> Sentinel<'s> {
 
     fn require_token(&self) -> Result {
         let missing = "NOAUTH Authentication required. The Sentinel password is a token from --tokens-file";
-        if self.is_authenticated() { Ok(()) } else { Err(Error::fixed(missing)) }
+        self.is_authenticated().ok_or_else(|| Error::fixed(missing))
     }
 
     fn master_name(&self) -> &'s str {

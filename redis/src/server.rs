@@ -42,10 +42,10 @@ impl Shared {
     pub(super) fn with_pool(handle: Handle, config: RedisConfig, pool: Arc<Pool>) -> Self {
         let files = open_files::max().saturating_sub(open_files::http_connections_max() + RESERVED_FILES);
         Self {
-            #[cfg(feature = "redis-scripts")]
-            interpreter: config.runs_scripts.then(|| Box::new(super::scripts::Scripts::default()) as _),
-            #[cfg(not(feature = "redis-scripts"))]
-            interpreter: None,
+            interpreter: cfg_select! {
+                feature = "redis-scripts" => config.runs_scripts.then(|| Box::new(super::scripts::Scripts::default()) as _),
+                _ => None,
+            },
             hub: Hub::new(handle.messenger(), &pool),
             script_timeout: script_timeout(handle.status()),
             handle,

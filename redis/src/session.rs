@@ -513,7 +513,7 @@ impl Session {
     #[cold]
     fn abort_exec(&mut self, error: &Error) -> Error {
         self.end_transaction();
-        let reason = error.text.strip_prefix("ERR ").unwrap_or(&error.text);
+        let reason = error.text.trim_prefix("ERR ");
         Error::new(format!("EXECABORT Transaction discarded because of: {reason}")).caused_by(error.cause)
     }
 

@@ -40,7 +40,7 @@ impl QueuedCommands {
         }
         self.class = self.class.max(class);
         let fits = self.commands.push(args.skip(0), bytes_max);
-        if fits { Ok(()) } else { Err(Error::BUFFERS_FULL) }
+        fits.ok_or(Error::BUFFERS_FULL)
     }
 
     /// Makes `EXEC` fail, because a command was rejected.

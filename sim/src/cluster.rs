@@ -1,6 +1,5 @@
 //! A cluster: nodes, their network, and the event loop that advances time.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use rumormill_core::id::{hash_bytes, mix2};
@@ -112,7 +111,7 @@ impl<N: Machine> Cluster<N> {
 
     /// Starts a node in seat `at`. Any previous node there is dropped, with its memory and queued input.
     pub fn start(&mut self, at: usize, make: impl FnOnce(Seat<'_>) -> N) {
-        let Ok(()) = self.try_start::<Infallible>(at, |seat| Ok(make(seat)));
+        let Ok(()) = self.try_start::<!>(at, |seat| Ok(make(seat)));
     }
 
     /// Like [`Cluster::start`], with a fallible constructor.

@@ -1,5 +1,7 @@
 //! The interface between the simulator and a node.
 
+use std::assert_matches;
+
 use rumormill_core::causality::Sum;
 use rumormill_core::data_type::Application;
 use rumormill_core::id::NodeIndex;
@@ -133,7 +135,7 @@ impl<S: Application> Machine for Node<S> {
     }
 
     fn digest(&self) -> Sum {
-        self.member().map_or_else(Sum::default, Member::digest)
+        self.member().map_or_default(Member::digest)
     }
 
     fn summary(&self) -> String {
@@ -152,7 +154,7 @@ impl<S: Application> Machine for Member<S> {
     fn overhear_line(&mut self, now: Now, _: usize, line: &[u8]) {
         if let Some((from, message)) = Frame::open(line) {
             let heard = self.handle_overheard(now, from, message);
-            assert!(matches!(heard, Ok(()) | Err(Rejected::Stranger)), "an overheard message was refused: {heard:?}");
+            assert_matches!(heard, Ok(()) | Err(Rejected::Stranger), "an overheard message was refused: {heard:?}");
         }
     }
 

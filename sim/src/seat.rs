@@ -16,8 +16,8 @@ impl Roster {
     pub(crate) fn new(ids: Vec<String>) -> Self {
         let mut by_rank: Vec<usize> = (0..ids.len()).collect();
         by_rank.sort_by(|one, other| ids[*one].cmp(&ids[*other]));
-        let differ = |pair: &[usize]| ids[pair[0]] != ids[pair[1]];
-        assert!(by_rank.windows(2).all(differ), "two nodes of the cluster have the same id");
+        let differ = |&[lower, higher]: &[usize; 2]| ids[lower] != ids[higher];
+        assert!(by_rank.array_windows().all(differ), "two nodes of the cluster have the same id");
         Self { ids, by_rank }
     }
 

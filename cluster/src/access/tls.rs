@@ -53,10 +53,10 @@ fn read(chain: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, String> {
         error => format!("the key cannot be read: {}", describe_pem_error(&error)),
     })?;
 
-    #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
-    let provider = crate::transport::tls::provider().into();
-    #[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
-    let provider = rustls::crypto::CryptoProvider::get_default().cloned().ok_or(crate::transport::NO_TLS_PROVIDER)?;
+    let provider = cfg_select! {
+        any(feature = "ring", feature = "aws-lc-rs") => crate::transport::tls::provider().into(),
+        _ => rustls::crypto::CryptoProvider::get_default().cloned().ok_or(crate::transport::NO_TLS_PROVIDER)?,
+    };
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = builder.and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
     let mut config = config.map_err(|error| match error {

@@ -76,7 +76,7 @@ impl ser::Serializer for CheckFinite {
     }
 
     fn serialize_f64(self, float: f64) -> Result<(), Error> {
-        if float.is_finite() { Ok(()) } else { Err(Error::custom(format!("JSON cannot represent the float {float}"))) }
+        float.is_finite().ok_or_else(|| Error::custom(format!("JSON cannot represent the float {float}")))
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {

@@ -24,7 +24,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     };
     let (_, unit_ms) = UNITS.into_iter().find(|(name, _)| *name == unit).ok_or_else(invalid)?;
 
-    let number = number.strip_prefix('+').unwrap_or(number).trim_end();
+    let number = number.trim_prefix('+').trim_end();
     let (whole, decimals) = number.split_once('.').unwrap_or((number, "0"));
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     if !is_digits(whole) || !is_digits(decimals) {

@@ -2,7 +2,6 @@
 //!
 //! It is one response, so a load balancer cannot mix the data of several nodes, and a restart of the node breaks it.
 
-use std::convert::Infallible;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
@@ -116,7 +115,6 @@ pub(super) async fn export(State(app): State<App>, Query(query): Parameters) -> 
     let export = Export { output: Output::new(&app), app, ticket, started_at, started_unix_ms, was_caught_up };
     runtime.spawn(export.run(sender));
 
-    let chunks =
-        stream::unfold(receiver, async |mut receiver| Some((Ok::<_, Infallible>(receiver.recv().await?), receiver)));
+    let chunks = stream::unfold(receiver, async |mut receiver| Some((Ok::<_, !>(receiver.recv().await?), receiver)));
     Ok((UNBUFFERED, [(CONTENT_TYPE, MEDIA_TYPE)], Body::from_stream(chunks)).into_response())
 }

@@ -272,6 +272,8 @@ pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -281,6 +283,6 @@ mod tests {
         assert!(parse_lines(text.as_bytes()).is_err());
 
         let lines = parse_lines(format!(r#"{{"type":"{}"}}"#, "x".repeat(9_999)).as_bytes()).unwrap();
-        assert!(matches!(&lines[..], [Err(why)] if why.len() <= ERROR_CHARS_MAX));
+        assert_matches!(&lines[..], [Err(why)] if why.len() <= ERROR_CHARS_MAX);
     }
 }

@@ -77,7 +77,7 @@ fn problem(error: OpError) -> Problem {
 /// `value_bytes` is the size of the request's string, as the limit counts it.
 fn problem_of_value(error: OpError, value_bytes: Option<usize>) -> Problem {
     if let Some(why) = too_long(&error) {
-        let size = value_bytes.map(|bytes| format!(": the value has {bytes}")).unwrap_or_default();
+        let size = value_bytes.map_or_default(|bytes| format!(": the value has {bytes}"));
         return Problem { detail: why + &size, ..error.into() };
     }
 

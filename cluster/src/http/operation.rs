@@ -1,7 +1,6 @@
 //! Operational endpoints: health, metrics, options, the event stream, and the line protocol.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -190,7 +189,7 @@ pub(super) async fn changes(State(app): State<App>) -> Reply {
 
     let stream = stream::unfold((receiver, permit), |(mut receiver, permit)| async move {
         let event = Event::default().data(receiver.recv().await?);
-        Some((Ok::<_, Infallible>(event), (receiver, permit)))
+        Some((Ok::<_, !>(event), (receiver, permit)))
     });
     Ok((UNBUFFERED, Sse::new(stream).keep_alive(KeepAlive::default())).into_response())
 }

@@ -25,7 +25,7 @@ pub(super) type Pairs = Vec<(String, String)>;
 pub(super) type Parameters = Query<Pairs>;
 
 pub(super) fn query(uri: &Uri) -> Pairs {
-    raw_query(uri).map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned())).collect()
+    raw_query(uri).map(|(name, value)| (name, String::from_utf8_lossy_owned(value))).collect()
 }
 
 /// Like [`query`], with the values as bytes.
@@ -33,7 +33,7 @@ pub(super) fn raw_query(uri: &Uri) -> impl Iterator<Item = (String, Vec<u8>)> {
     let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).collect::<Vec<u8>>();
     uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).map(move |pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (String::from_utf8_lossy(&decode(name)).into_owned(), decode(value))
+        (String::from_utf8_lossy_owned(decode(name)), decode(value))
     })
 }
 

@@ -29,7 +29,7 @@ pub(super) fn json(value: &Json) -> Response<Body> {
 
 /// A page of a list. `entries` are JSON values, separated by commas.
 pub(super) fn page(mut entries: String, count: usize, next: Option<Json>) -> Response<Body> {
-    let next = next.map_or_else(String::new, |next| format!(",\"next\":{next}"));
+    let next = next.map_or_default(|next| format!(",\"next\":{next}"));
     entries.insert_str(0, "{\"entries\":[");
     entries += &format!("],\"count\":{count}{next}}}\n");
     json_text(entries)

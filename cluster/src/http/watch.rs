@@ -1,6 +1,5 @@
 //! Watches as server-sent events: first the current entries, then each change.
 
-use std::convert::Infallible;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Respons
     let Ok(permit) = app.watch_permits.clone().try_acquire_owned() else {
         // A browser gives up permanently on any status but 200.
         let later = Event::default().retry(HEARTBEAT_INTERVAL).comment("too many watches; retry later");
-        return Sse::new(stream::iter([Ok::<_, Infallible>(later)])).into_response();
+        return Sse::new(stream::iter([Ok::<_, !>(later)])).into_response();
     };
 
     let resume_after = last_event_number(app, headers);
@@ -54,7 +53,7 @@ pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Respons
         drop(permit);
     });
 
-    let events = stream::unfold(queue, |mut queue| async { Some((Ok::<_, Infallible>(queue.recv().await?), queue)) });
+    let events = stream::unfold(queue, |mut queue| async { Some((Ok::<_, !>(queue.recv().await?), queue)) });
     (UNBUFFERED, Sse::new(events).keep_alive(KeepAlive::default())).into_response()
 }
 

@@ -65,7 +65,7 @@ pub(crate) struct Census {
 impl Census {
     /// Continues or starts a scan. Returns its result if that completes it.
     pub(crate) fn step(&mut self, member: &Member<Heap>, now: Now) -> Option<Sizes> {
-        let mut scan = self.scan.take().map(|(scan, _)| scan).unwrap_or_default();
+        let mut scan = self.scan.take().map_or_default(|(scan, _)| scan);
         let slots = Budget::slots(member, scan.next_slot, Reading::Keys);
         scan.next_slot = slots.end;
         for subject in slots.filter_map(|slot| Subject::in_slot(member, now, slot)) {

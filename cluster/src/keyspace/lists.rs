@@ -64,7 +64,7 @@ fn text_path(list: &List, name: &[u8]) -> Vec<u8> {
 
 /// Decodes what follows the list in a path.
 fn name_of(path: &[u8]) -> Name {
-    let escaped = path.strip_suffix(&IS_INT).unwrap_or(path);
+    let escaped = path.trim_suffix(&IS_INT);
     // The byte after a zero belongs to its escape.
     let unescaped = escaped.iter().enumerate().filter(|(at, _)| *at == 0 || escaped[at - 1] != 0);
     Name { bytes: unescaped.map(|(_, byte)| *byte).collect(), is_int: escaped.len() < path.len() }

@@ -181,6 +181,8 @@ async fn authenticate(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio::time::sleep;
 
     use super::*;
@@ -196,7 +198,7 @@ mod tests {
 
         // The known address is right, and the lookup never ends.
         let silent = timeout(HANDSHAKE_TIMEOUT, dial(&one, &[key], at(2), std::future::pending())).await;
-        assert!(matches!(silent, Ok(Ok(_))));
+        assert_matches!(silent, Ok(Ok(_)));
 
         // The known address is wrong, and only the lookup has the right one.
         let slow = async {

@@ -16,7 +16,7 @@ const WARNING_DELAY: Duration = Duration::from_secs(10);
 const REMINDER_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Logs each change of readiness. Never returns.
-pub(super) async fn run(handle: &Handle) -> std::convert::Infallible {
+pub(super) async fn run(handle: &Handle) -> ! {
     let mut log = ReadinessLog::default();
     loop {
         sleep(POLL_INTERVAL).await;

@@ -1,5 +1,6 @@
 //! Whole nodes on an in-memory network.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -94,7 +95,7 @@ impl Node {
     pub async fn stop(&self) {
         self.supervisor.shut_down(Shutdown::Stop);
         let outcome = self.handle.status().stopped().await;
-        assert!(matches!(outcome, Ok(()) | Err(Error::Unconfirmed { .. })), "{outcome:?}");
+        assert_matches!(outcome, Ok(()) | Err(Error::Unconfirmed { .. }));
     }
 
     /// Adds a value to the grow-only set.

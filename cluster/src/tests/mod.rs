@@ -16,6 +16,7 @@ mod messages;
 mod suspend;
 mod wrong_clock;
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
@@ -494,7 +495,7 @@ async fn the_node_fails_when_either_task_ends() {
         }
 
         let outcome = node.handle.status().stopped().await;
-        assert!(matches!(outcome, Err(Error::Internal(_))), "{outcome:?}");
+        assert_matches!(outcome, Err(Error::Internal(_)));
         assert!(node.handle.health().await.problem.is_some());
         assert!(node.handle.status().readiness().is_err());
         assert_eq!(node.handle.execute(Op::Delete { key: "key".into() }).await, Err(OpError::Stopping));

@@ -1,6 +1,7 @@
 //! What a diskless instance promises without options: it answers only with the cluster's data, and its awaited writes
 //! survive it.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -23,12 +24,12 @@ async fn a_new_instance_never_reports_a_stored_key_as_missing() {
     let banned = second.map::<bool>("banned");
     let key = banned.key("eve");
 
-    assert!(matches!(banned.get_bytes("eve"), Err(Error::NotJoined(_))));
-    assert!(matches!(banned.iter().collect::<Vec<_>>()[..], [Err(Error::NotJoined(_))]));
-    assert!(matches!(key.value().await, Err(Error::NotJoined(_))));
-    assert!(matches!(key.get().await, Err(Error::NotJoined(_))));
+    assert_matches!(banned.get_bytes("eve"), Err(Error::NotJoined(_)));
+    assert_matches!(banned.iter().collect::<Vec<_>>()[..], [Err(Error::NotJoined(_))]);
+    assert_matches!(key.value().await, Err(Error::NotJoined(_)));
+    assert_matches!(key.get().await, Err(Error::NotJoined(_)));
     while matches!(banned.get("eve"), Err(Error::NotJoined(_))) {
-        assert!(matches!(key.persist().await, Err(Error::NotJoined(_)) | Ok(true)));
+        assert_matches!(key.persist().await, Err(Error::NotJoined(_)) | Ok(true));
         sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(banned.get("eve").unwrap(), Some(true));
@@ -83,7 +84,7 @@ async fn a_write_that_a_connected_member_does_not_confirm_in_time_is_unconfirmed
 
     let written = one.map::<bool>("orders").insert("slow", &true).within(SECOND).await;
 
-    assert!(matches!(written, Err(Error::Unconfirmed { copies: 1, .. })), "{written:?}");
+    assert_matches!(written, Err(Error::Unconfirmed { copies: 1, .. }));
 }
 
 #[tokio::test(start_paused = true)]

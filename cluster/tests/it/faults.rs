@@ -1,5 +1,6 @@
 //! Regression tests for faults of the library, through its public API.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -87,7 +88,7 @@ async fn additions_rejected_out_of_order_all_fail() {
 
     let first = counter.add(1);
     sleep(SECOND).await;
-    assert!(matches!(counter.add(1).await, Err(Error::Full { .. })));
+    assert_matches!(counter.add(1).await, Err(Error::Full { .. }));
     let first = first.await;
     assert!(first.is_err(), "the addition should fail, but returned {first:?}; the counter is {}", counter.get());
 }
@@ -228,7 +229,7 @@ async fn is_ready_and_the_ready_endpoint_agree_with_a_full_disk() {
         }
     };
 
-    assert!(matches!(why, Error::Full { table: "disk", .. }), "{why:?}");
+    assert_matches!(why, Error::Full { table: "disk", .. });
     assert!(!node.is_ready());
     assert_eq!(status_of(&node, "/ready").await, 503);
 }
@@ -312,7 +313,7 @@ async fn a_member_restarted_from_disk_accepts_writes_immediately() {
     let node = network.builder("one").data_dir(folder.path()).start().await.expect("the node should restart");
     let shown = node.map::<u8>("map").get("key");
     let written = node.map::<u8>("map").insert("key", &2).await;
-    assert!(matches!((&shown, &written), (Ok(Some(1)), Ok(()))), "read: {shown:?}, write: {written:?}");
+    assert_matches!((&shown, &written), (Ok(Some(1)), Ok(())), "read: {shown:?}, write: {written:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -361,14 +362,14 @@ async fn extreme_arguments_do_not_panic() {
     node.joined(Duration::MAX).await.unwrap();
 
     let written = node.map::<u8>("map").insert("key", &1).copies(usize::MAX).within(Duration::MAX).await;
-    assert!(matches!(written, Err(Error::Unconfirmed { copies: 1, .. })), "{written:?}");
+    assert_matches!(written, Err(Error::Unconfirmed { copies: 1, .. }));
 
     let counter = node.counter("counter");
     counter.add(i64::MAX);
-    assert!(matches!(counter.add(i64::MAX).await, Err(Error::Full { table: "counter", .. })));
+    assert_matches!(counter.add(i64::MAX).await, Err(Error::Full { table: "counter", .. }));
     assert_eq!(counter.get(), i64::MAX);
 
     for builder in [network.builder("two").max_keys(usize::MAX), network.builder("two").max_text_bytes(usize::MAX)] {
-        assert!(matches!(builder.start().await, Err(Error::Options(_))));
+        assert_matches!(builder.start().await, Err(Error::Options(_)));
     }
 }

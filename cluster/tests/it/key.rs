@@ -1,5 +1,6 @@
 //! Typed keys through the library and the HTTP API: results, errors, TTLs and limits.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use rumormill_cluster::test_util::Network;
@@ -37,7 +38,7 @@ async fn partitioned_increments_add_up_and_expire_with_the_first_ttl() {
 
     a.stop().await.unwrap();
     assert!(watch.next().await.is_err());
-    assert!(matches!(here.get().await, Err(Error::Stopped)));
+    assert_matches!(here.get().await, Err(Error::Stopped));
 }
 
 #[tokio::test(start_paused = true)]
@@ -73,8 +74,8 @@ async fn the_library_returns_results_and_type_errors() {
     let ranking = vec![("a".into(), -0.5), ("c".into(), -0.5), ("b".into(), f64::INFINITY)];
     assert_eq!(board.value().await.unwrap(), Some(Value::SortedSet(ranking)));
 
-    assert!(matches!(hash.set_field("a", vec![0; 65_537]).await, Err(Error::TooLong { max_bytes: 65_536, .. })));
-    assert!(matches!(node.key("set").insert(vec![0; 16_385]).await, Err(Error::TooLong { max_bytes: 16_384, .. })));
+    assert_matches!(hash.set_field("a", vec![0; 65_537]).await, Err(Error::TooLong { max_bytes: 65_536, .. }));
+    assert_matches!(node.key("set").insert(vec![0; 16_385]).await, Err(Error::TooLong { max_bytes: 16_384, .. }));
     assert!(node.key_in(16, "a").is_err());
 }
 

@@ -1,5 +1,6 @@
 //! Starting, stopping and restarting a node, and what the other members see of it.
 
+use std::assert_matches;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -83,7 +84,7 @@ async fn a_shutdown_takes_at_most_ten_seconds_if_no_member_responds() {
         let started = Instant::now();
         let outcome = shutdown.of(&two).await;
 
-        assert!(matches!(outcome, Err(Error::Unconfirmed { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(Error::Unconfirmed { .. }));
         assert!(started.elapsed() <= 10 * SECOND, "{:?}", started.elapsed());
     }
 }
@@ -155,7 +156,7 @@ async fn changed_labels_reach_all_members_within_their_limit() {
     one.set_label("load", "7").unwrap();
     one.set_label("shards", "0-3").unwrap();
     one.remove_label("zone");
-    assert!(matches!(one.set_label("load", "x".repeat(1_024)), Err(Error::Options(_))));
+    assert_matches!(one.set_label("load", "x".repeat(1_024)), Err(Error::Options(_)));
 
     let has_them = |node: &Node| member(node, "one").labels().eq([("load", "7"), ("shards", "0-3")]);
     sleep(Duration::from_millis(1)).await;
@@ -166,7 +167,7 @@ async fn changed_labels_reach_all_members_within_their_limit() {
     assert!(has_them(&three));
 
     let too_large = network.builder("four").label("load", "x".repeat(1_024)).start().await;
-    assert!(matches!(too_large, Err(Error::Options(_))));
+    assert_matches!(too_large, Err(Error::Options(_)));
 }
 
 /// A log that panics at the first admission of a member. It is the only code of the program that a node's tasks run.
@@ -198,6 +199,6 @@ async fn a_task_that_fails_stops_its_node() {
     timeout(MINUTE, one.stopped()).await.unwrap();
 
     for outcome in [one.map::<u8>("map").insert("key", &1).await, one.stop().await] {
-        assert!(matches!(&outcome, Err(Error::Internal(why)) if why.contains("the log is broken")), "{outcome:?}");
+        assert_matches!(&outcome, Err(Error::Internal(why)) if why.contains("the log is broken"));
     }
 }

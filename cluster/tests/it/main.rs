@@ -24,6 +24,7 @@ mod turnover;
 mod typed;
 mod watches;
 
+use std::assert_matches;
 use std::time::Duration;
 
 use rumormill_cluster::test_util::Network;
@@ -107,7 +108,7 @@ async fn a_watch_reports_state_and_changes_and_reconcile_the_diff() {
     assert!(timeout(MINUTE, changes.next()).await.is_err(), "the unchanged key c should not be reported");
 
     two.stop().await.unwrap();
-    assert!(matches!(changes.next().await, Err(Error::Stopped)));
+    assert_matches!(changes.next().await, Err(Error::Stopped));
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,7 +139,7 @@ async fn copies_are_confirmed_or_the_error_reports_their_count() {
     network.cut_off(&one);
     let began = Instant::now();
     let why = orders.insert("3", &300).copies(2).within(Duration::from_secs(9)).await.unwrap_err();
-    assert!(matches!(why, Error::Unconfirmed { copies: 1, .. }), "{why}");
+    assert_matches!(why, Error::Unconfirmed { copies: 1, .. }, "{why}");
     assert_eq!(began.elapsed().as_secs(), 9);
     assert_eq!(orders.get("3").unwrap(), Some(300), "an unconfirmed write should remain applied");
 
@@ -179,7 +180,7 @@ async fn type_mismatches_are_errors_and_map_names_do_not_overlap() {
     let flags = one.map::<Article>("flags");
 
     one.map::<Vec<u8>>("flags").insert("list", &vec![1]).await.unwrap();
-    assert!(matches!(flags.get("list"), Err(Error::Serde { .. })));
+    assert_matches!(flags.get("list"), Err(Error::Serde { .. }));
     assert!(flags.contains_key("list") && flags.iter().next().unwrap().is_err());
     let change = flags.watch().next().await.unwrap();
     assert!(change.value.is_err() && change.version == 0);
@@ -202,7 +203,7 @@ async fn type_mismatches_are_errors_and_map_names_do_not_overlap() {
     assert_eq!(keys(backwards.collect()), "");
 
     let long = "x".repeat(70_000);
-    assert!(matches!(one.map::<String>("texts").insert("a", &long).await, Err(Error::TooLong { .. })));
+    assert_matches!(one.map::<String>("texts").insert("a", &long).await, Err(Error::TooLong { .. }));
     one.map::<String>("texts").insert("a", &long[..60_000]).await.unwrap();
 }
 
@@ -254,7 +255,7 @@ async fn stop_reports_whether_writes_may_be_lost() {
     let stopped = tokio::spawn(one.stopped());
     one.stop().await.unwrap();
     stopped.await.unwrap();
-    assert!(matches!(numbers.insert("b", &2).await, Err(Error::Stopped)));
+    assert_matches!(numbers.insert("b", &2).await, Err(Error::Stopped));
     assert_eq!(two.map::<u64>("numbers").get("a").unwrap(), Some(1), "stop should hand over the write");
     assert_eq!(two.members().len(), 2);
 
@@ -265,8 +266,8 @@ async fn stop_reports_whether_writes_may_be_lost() {
     assert_eq!(two.members().len(), 1);
 
     two.map::<u64>("numbers").insert("c", &3).await.unwrap();
-    assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "the only copy should be unconfirmed");
-    assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "a second stop should fail too");
+    assert_matches!(two.stop().await, Err(Error::Unconfirmed { .. }), "the only copy should be unconfirmed");
+    assert_matches!(two.stop().await, Err(Error::Unconfirmed { .. }), "a second stop should fail too");
 }
 
 #[tokio::test(start_paused = true)]
@@ -298,7 +299,7 @@ async fn dropping_the_last_handle_stops_a_node_despite_watches() {
 fn only_start_needs_a_tokio_runtime() {
     let start = std::pin::pin!(Network::new().builder("one").start());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    assert!(matches!(start.poll(&mut context), std::task::Poll::Ready(Err(Error::Options(_)))));
+    assert_matches!(start.poll(&mut context), std::task::Poll::Ready(Err(Error::Options(_))));
 
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let [one]: [Node; 1] = runtime.block_on(async { Network::new().start(["one"]).await });
@@ -378,7 +379,7 @@ async fn counters_and_sets_replicate_without_losing_additions() {
     network.cut_off(&two);
     let three = network.builder("three").start().await.unwrap();
     let early = three.counter("requests").add(-3_005);
-    assert!(matches!(early.await, Err(Error::Unconfirmed { copies: 0, .. })));
+    assert_matches!(early.await, Err(Error::Unconfirmed { copies: 0, .. }));
 
     network.heal(&one);
     network.heal(&two);
@@ -408,7 +409,7 @@ async fn counters_and_sets_replicate_without_losing_additions() {
     network.settled().await;
     assert!(online.is_empty());
 
-    assert!(matches!(one.set_of::<bool>("flags").insert(&true).await, Err(Error::Serde { .. })));
+    assert_matches!(one.set_of::<bool>("flags").insert(&true).await, Err(Error::Serde { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -589,5 +590,5 @@ async fn the_builder_covers_every_environment_variable() {
 
     let node = builder.start().await.unwrap();
     let written = node.map::<String>("map").insert("key", &"x".repeat(1_001)).await;
-    assert!(matches!(written, Err(Error::TooLong { max_bytes: 1_000, .. })), "{written:?}");
+    assert_matches!(written, Err(Error::TooLong { max_bytes: 1_000, .. }));
 }

@@ -1,5 +1,7 @@
 //! The promises of the rustdoc about data, limits and members that no test of another subject covers.
 
+use std::assert_matches;
+
 use axum::response::IntoResponse as _;
 use futures_util::FutureExt as _;
 use rumormill_cluster::test_util::Network;
@@ -23,7 +25,7 @@ async fn a_write_applies_in_call_order_even_if_it_is_dropped_or_times_out() {
     assert!(map.insert("dropped", &3).now_or_never().is_none());
 
     let started = Instant::now();
-    assert!(matches!(map.insert("late", &4).copies(2).await, Err(Error::Unconfirmed { copies: 1, .. })));
+    assert_matches!(map.insert("late", &4).copies(2).await, Err(Error::Unconfirmed { copies: 1, .. }));
     assert_eq!(started.elapsed().as_secs(), 4, "the default timeout");
 
     network.heal(&two);
@@ -78,7 +80,7 @@ async fn floats_read_back_exactly_and_versions_fit_into_json() {
     }
 
     for value in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
-        assert!(matches!(map.insert("key", &value).await, Err(Error::Serde { .. })));
+        assert_matches!(map.insert("key", &value).await, Err(Error::Serde { .. }));
     }
 }
 
@@ -104,10 +106,7 @@ async fn names_and_values_have_their_documented_limits() {
     let small = network.builder("small").max_text_bytes(1_000).start().await.unwrap();
     small.joined(MINUTE).await.unwrap();
     let refused = node.map::<String>("map").insert("key", &text(1_001)).await;
-    assert!(
-        matches!(&refused, Err(Error::TooLong { max_bytes: 1_000, member, .. }) if member == "small"),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(Error::TooLong { max_bytes: 1_000, member, .. }) if member == "small");
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,8 +120,8 @@ async fn set_elements_are_integers_or_strings_and_sorted_as_strings() {
     assert!(node.set_of::<String>("set").contains("5"));
     assert_eq!(numbers.iter().map(Result::unwrap).collect::<Vec<_>>(), [u128::from(u64::MAX), 5]);
 
-    assert!(matches!(numbers.insert(&u128::MAX).await, Err(Error::Serde { .. })));
-    assert!(matches!(node.set_of::<bool>("set").insert(&true).await, Err(Error::Serde { .. })));
+    assert_matches!(numbers.insert(&u128::MAX).await, Err(Error::Serde { .. }));
+    assert_matches!(node.set_of::<bool>("set").insert(&true).await, Err(Error::Serde { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -165,13 +164,13 @@ async fn a_majority_counts_the_members_or_the_expected_ones() {
 
     network.cut_off(&three);
     write(&one).await.unwrap();
-    assert!(matches!(write(&three).await, Err(Error::Unconfirmed { copies: 1, .. })));
+    assert_matches!(write(&three).await, Err(Error::Unconfirmed { copies: 1, .. }));
 
     // A majority of seven is four, and only three members are reachable.
     let four = network.builder("four").expect_members(7).start().await.unwrap();
     sleep(MINUTE).await;
     write(&two).await.unwrap();
-    assert!(matches!(write(&four).await, Err(Error::Unconfirmed { copies: 3, .. })));
+    assert_matches!(write(&four).await, Err(Error::Unconfirmed { copies: 3, .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -193,7 +192,7 @@ async fn a_member_reports_its_state_and_serializes_with_the_documented_fields() 
     });
     assert_eq!(serde_json::to_value(member).unwrap(), expected);
 
-    assert!(matches!(one.remove_member("one").await, Err(Error::Options(_))));
+    assert_matches!(one.remove_member("one").await, Err(Error::Options(_)));
     one.remove_member("nobody").await.unwrap();
 
     let metrics = one.metrics().await.unwrap();

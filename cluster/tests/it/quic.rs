@@ -1,5 +1,6 @@
 //! Nodes on the real transport: ports, credentials, addresses and failure detection.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 
 use rumormill_cluster::runner::identity::{new_secret, public_key};
@@ -45,7 +46,7 @@ async fn a_leave_that_times_out_frees_its_port_and_ends_its_tasks() {
         leaver.map::<u8>("map").insert(&key.to_string(), &1).copies(1).await.unwrap();
     }
 
-    assert!(matches!(leaver.leave().await, Err(Error::Unconfirmed { .. })));
+    assert_matches!(leaver.leave().await, Err(Error::Unconfirmed { .. }));
     drop(std::net::UdpSocket::bind(leaver.local_addr()).unwrap());
 
     let _ = small.stop().await;
@@ -65,7 +66,7 @@ async fn members_can_join_a_port_that_the_system_has_assigned() {
     assert_eq!(member(&two, "one").address(), Some(one.local_addr()));
 
     let taken = on_quic("three", one.local_addr()).start().await.unwrap_err();
-    assert!(matches!(&taken, Error::Options(why) if why.contains(&one.local_addr().to_string())), "{taken}");
+    assert_matches!(&taken, Error::Options(why) if why.contains(&one.local_addr().to_string()), "{taken}");
 }
 
 #[tokio::test]
@@ -83,7 +84,7 @@ async fn a_node_rejects_writes_once_a_newer_process_has_its_name() {
     };
     timeout(MINUTE, replaced).await.unwrap();
 
-    assert!(matches!(older.map::<u8>("map").insert("key", &1).await, Err(Error::NotJoined(_))));
+    assert_matches!(older.map::<u8>("map").insert("key", &1).await, Err(Error::NotJoined(_)));
     newer.map::<u8>("map").insert("key", &2).copies(2).await.unwrap();
 }
 
@@ -104,7 +105,7 @@ async fn nodes_with_key_files_admit_only_the_listed_peers() {
     let two = joined(with_key("two", &one_key).join(&seed)).await;
 
     two.map::<u8>("map").insert("key", &1).copies(2).await.unwrap();
-    assert!(matches!(three.joined(SECOND).await, Err(Error::NotJoined(_))));
+    assert_matches!(three.joined(SECOND).await, Err(Error::NotJoined(_)));
     assert_eq!(one.map::<u8>("map").get("key").unwrap(), Some(1));
     assert_eq!(one.members().len(), 2);
 }

@@ -64,7 +64,7 @@ impl Client {
     async fn write_over_http(&self, write: Write<'_>) -> Outcome {
         let (status, body) = match write {
             Write::Put { key, value, ttl_s, copies } => {
-                let ttl = ttl_s.map(|ttl_s| format!("&ttl={ttl_s}")).unwrap_or_default();
+                let ttl = ttl_s.map_or_default(|ttl_s| format!("&ttl={ttl_s}"));
                 self.http("PUT", &format!("/keys/map/{key}?members={copies}{ttl}"), value).await
             }
             Write::Delete(key) => self.http("DELETE", &format!("/keys/map/{key}"), "").await,

@@ -1,5 +1,7 @@
 //! Binary values, renewals, counter windows, hashes and sets through the library and the HTTP API.
 
+use std::assert_matches;
+
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use rumormill_cluster::test_util::Network;
@@ -47,7 +49,7 @@ async fn any_bytes_up_to_the_limit_are_stored() {
     }
 
     assert_eq!(http(&node, "PUT", "/keys/m/k", vec![0xff; (1 << 16) + 1]).await.status, 413);
-    assert!(matches!(map.insert_bytes("k", &[0xff; (1 << 16) + 1], None).await, Err(Error::TooLong { .. })));
+    assert_matches!(map.insert_bytes("k", &[0xff; (1 << 16) + 1], None).await, Err(Error::TooLong { .. }));
 
     // Interfaces for text skip a binary value, or report it.
     map.insert_bytes("k", b"\xff", None).await.unwrap();

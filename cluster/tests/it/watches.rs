@@ -1,5 +1,6 @@
 //! Every kind of watch: it converges to the store, starves no key, and lets other tasks run.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -267,16 +268,16 @@ async fn loops_over_ready_results_let_other_tasks_run() {
 
     let mut members = node.watch_members();
     node.stop().await.unwrap_err();
-    assert!(yields(async || assert!(matches!(members.next().await, Err(Error::Stopped)))).await);
+    assert!(yields(async || assert_matches!(members.next().await, Err(Error::Stopped))).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn as_a_stream_a_watch_ends_after_its_first_error() {
     let [node] = Network::new().start(["one"]).await;
     let mut totals = node.counter("counter").watch();
-    assert!(matches!(totals.next().now_or_never(), Some(Ok(0))));
+    assert_matches!(totals.next().now_or_never(), Some(Ok(0)));
 
     node.stop().await.unwrap();
     let rest: Vec<_> = futures_util::StreamExt::collect(totals).await;
-    assert!(matches!(rest[..], [Err(Error::Stopped)]), "{rest:?}");
+    assert_matches!(rest[..], [Err(Error::Stopped)], "{rest:?}");
 }

@@ -120,7 +120,7 @@ fn is_same_cluster<S: Application>(
     })?;
 
     heap_sort(hashes, |a, b| a < b);
-    let has_duplicates = hashes.windows(2).any(|pair| matches!(pair, [a, b] if a == b));
+    let has_duplicates = hashes.array_windows().any(|[left, right]| left == right);
     if has_duplicates {
         return Err(not_a_cluster(NotACluster::Twice, limits));
     }

@@ -386,5 +386,5 @@ fn check_element(set: &str, element: &str, limits: &Limits) -> Result<(), Operat
 
 fn check_name(named: &Named<'_>) -> Result<(), OperationError> {
     let kind = OperationErrorKind::BadName { max_bytes: NAMES_BYTES_MAX };
-    if named.is_allowed() { Ok(()) } else { Err(OperationError { kind, problem: BAD_NAME }) }
+    named.is_allowed().ok_or(OperationError { kind, problem: BAD_NAME })
 }

@@ -12,7 +12,7 @@ pub(super) struct PayloadSink<'b, B>(pub(super) &'b mut B);
 impl<B: Buf<u8>> Sink for PayloadSink<'_, B> {
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
         let fits = self.0.extend_all(bytes);
-        if fits { Ok(()) } else { Err(SinkFull) }
+        fits.ok_or(SinkFull)
     }
 }
 

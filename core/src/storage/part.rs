@@ -17,7 +17,7 @@ pub struct Present<T>(T);
 
 /// A part that the storage omits. The type is uninhabited, so the part takes no memory and its code is not linked.
 #[derive(Clone, Debug)]
-pub struct Absent<T>(core::convert::Infallible, core::marker::PhantomData<T>);
+pub struct Absent<T>(!, core::marker::PhantomData<T>);
 
 impl<T> Deref for Present<T> {
     type Target = T;

@@ -167,7 +167,7 @@ impl<'a> Scanner<'a> {
     /// The next byte is different.
     #[inline]
     pub(crate) fn expect(&mut self, byte: u8) -> Scanned<()> {
-        if self.eat(byte) { Ok(()) } else { Err(self.syntax_error()) }
+        self.eat(byte).ok_or_else(|| self.syntax_error())
     }
 
     /// Skips whitespace up to the end of the line.

@@ -55,7 +55,7 @@ impl<'a> Message<'a> {
 
         let has_body = self.read_envelope(&mut scanner)?;
         scanner.end()?;
-        if has_body { Ok(()) } else { Err(Malformed::NotAMessage) }
+        has_body.ok_or(Malformed::NotAMessage)
     }
 
     /// Reads the envelope. Its opening brace was read already. Returns whether it has a body that is an object.

@@ -1,6 +1,8 @@
 //! Random histories that fill every table with the longest entries: an area of `area_bytes` rejects none of them, and a
 //! smaller area stops no board.
 
+use std::assert_matches;
+
 use embedded_storage::nor_flash::NorFlash;
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Limits, Storage as _};
@@ -91,7 +93,7 @@ fn fill<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>(
         // In this order, the final additions cannot overflow if the second change is rejected.
         for change in [Change::Add(-i64::MAX), Change::Add(i64::MAX)].iter().chain(part) {
             let made = field.radio.with(at, |board, now| board.device.update(now, *change));
-            assert!(matches!(made, Ok(_) | Err(UpdateError::Full(Bound::Disk(_)))), "{made:?}");
+            assert_matches!(made, Ok(_) | Err(UpdateError::Full(Bound::Disk(_))));
             assert!(!field.device(at).has_failed());
             assert!(made.is_ok() || banks_without_space(&mut field.flash[at], BUFFER) == 2, "{made:?}");
             is_complete &= made.is_ok();
@@ -106,7 +108,7 @@ fn fill<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>(
         let made = field.try_work(1, &[Change::Add(1)]);
         if let Err(error) = made {
             // Counting must outlast overwriting, which ends at a third of the margin.
-            assert!(matches!(error, UpdateError::Full(Bound::Disk(_))), "{error:?}");
+            assert_matches!(error, UpdateError::Full(Bound::Disk(_)));
             assert!(!is_complete && banks_without_space(&mut field.flash[1], BUFFER / 3) > 0, "{error:?}");
             accepted = Accepted::NoCounting;
             break;

@@ -1,5 +1,7 @@
 //! A fleet that fills each of its capacities in turn, and its flash.
 
+use std::assert_matches;
+
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Limits, Storage as _};
 use rumormill_core::{Applied, Bound, Change, Config, Event, UpdateError, Value, fixed_storage};
@@ -210,7 +212,7 @@ fn a_full_flash_rejects_growth_and_leaves_a_margin_for_concurrent_changes() {
         let error = update(&mut fleet, 1, change).unwrap_err();
         assert!(error.to_string().starts_with("flash full"), "{error}");
     }
-    assert!(matches!(refusals(&mut fleet, 1)[..], [Bound::Disk(_)]));
+    assert_matches!(refusals(&mut fleet, 1)[..], [Bound::Disk(_)]);
     let too_long = Change::Broadcast(Value::Text("a string of more than 24 bytes"));
     assert_eq!(update(&mut fleet, 1, too_long), Err(UpdateError::TooLong { max_bytes: 24 }));
 
@@ -478,7 +480,7 @@ fn a_fleet_that_outgrows_its_flash_in_a_partition_recovers_in_a_larger_area() {
     fleet.radio.run_for_ms(5 * MINUTE_MS);
 
     let failed = (0..BOARDS).find(|at| fleet.device(*at).has_failed()).unwrap();
-    assert!(matches!(refusals(&mut fleet, failed)[..], [Bound::Disk(_)]));
+    assert_matches!(refusals(&mut fleet, failed)[..], [Bound::Disk(_)]);
 
     // The board starts with what it had saved, and fails again when it receives the rest.
     fleet.wake_all();
@@ -518,7 +520,7 @@ fn a_board_reports_a_changed_key_and_a_full_event_queue() {
             let change = Applied::Written { key, value: int(7) };
             assert_eq!(board.device.poll_event(), Some(Event::Changed { by: "s00", change }));
         }
-        assert!(matches!(board.device.poll_event(), Some(Event::Lagged { missed: 2.. })));
+        assert_matches!(board.device.poll_event(), Some(Event::Lagged { missed: 2.. }));
         assert_eq!(board.device.poll_event(), None);
     });
 }

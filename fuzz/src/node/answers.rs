@@ -1,5 +1,6 @@
 //! Checks the recipient and the fields of a reply.
 
+use std::assert_matches;
 use std::collections::HashSet;
 
 use rumormill_core::Now;
@@ -81,7 +82,7 @@ impl<S: Application> Pair<S> {
                 }
             }
             "error" => {
-                assert!(matches!(body["code"].as_u64(), Some(10 | 11 | 12 | 20 | 22)), "{reply}");
+                assert_matches!(body["code"].as_u64(), Some(10 | 11 | 12 | 20 | 22), "{reply}");
                 assert!(body["text"].as_str().is_some_and(|text| !text.is_empty()), "{reply}");
             }
             _ => {}

@@ -98,7 +98,7 @@ pub(crate) struct Facts {
 impl Defect {
     /// The name as on the command line.
     pub(crate) fn name(self) -> String {
-        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+        self.to_possible_value().map_or_default(|value| value.get_name().to_owned())
     }
 
     /// A one-sentence description.

@@ -65,7 +65,7 @@ impl Bench {
             };
             let backlog = self.backlogs.as_mut().map(|backlogs| &mut backlogs[to]);
             if is_accepted {
-                let backlog = backlog.map(std::mem::take).unwrap_or_default();
+                let backlog = backlog.map_or_default(std::mem::take);
                 self.pass_to_node(arrival);
                 for waiting in backlog {
                     self.pass_to_node(waiting);

@@ -73,7 +73,7 @@ struct ProgressLog(Vec<(Micros, Prefix)>);
 
 impl ProgressLog {
     fn latest(&self) -> Prefix {
-        self.0.last().map(|(_, known)| *known).unwrap_or_default()
+        self.0.last().map_or_default(|(_, known)| *known)
     }
 
     fn set(&mut self, known: Prefix, since: Micros, durability_lag_us: Option<Micros>) {

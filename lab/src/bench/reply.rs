@@ -126,7 +126,7 @@ pub(super) fn check_keys(request: &str, keys: &[&str], fields: &Fields<'_>) -> R
         let is_known = ["type", "in_reply_to", "msg_id"].contains(&key.as_ref()) || keys.contains(&key.as_ref());
         if !is_known {
             let expected = keys.iter().find(|key| fields.get(key).is_none());
-            let expected = expected.map(|expected| format!(" and lacks \"{expected}\"")).unwrap_or_default();
+            let expected = expected.map_or_default(|expected| format!(" and lacks \"{expected}\""));
             return Err((Violation::ExtraKey, format!("{kind} has the key \"{key}\"{expected}")));
         }
     }
@@ -147,6 +147,8 @@ pub(super) fn is_kind(fields: &Fields<'_>, kind: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::history::Micro;
     use crate::settings::Workload;
@@ -195,7 +197,7 @@ mod tests {
         let number = r#"{"type":"read_ok","value":5,"in_reply_to":1}"#;
         let list = r#"{"type":"read_ok","value":[5],"in_reply_to":1}"#;
         for (workload, body) in [(Workload::GSet, number), (Workload::GCounter, list), (Workload::PnCounter, list)] {
-            assert!(matches!(read(&Call::Read, workload, body), Err((Violation::BadReply, _))), "{workload:?}");
+            assert_matches!(read(&Call::Read, workload, body), Err((Violation::BadReply, _)), "{workload:?}");
         }
     }
 
@@ -241,6 +243,6 @@ mod tests {
         assert_eq!(empty, Ok(Answer::Messages(vec![(1, vec![])])));
         let id = |id| read(&Call::Generate, Workload::UniqueIds, &format!(r#"{{"type":"generate_ok","id":{id}}}"#));
         assert_ne!(id("[0,1]").unwrap(), id("18446744073709551615").unwrap());
-        assert!(matches!(error(&serde_json::from_str(r#"{"code":1000}"#).unwrap()), Ok(Outcome::Info { .. })));
+        assert_matches!(error(&serde_json::from_str(r#"{"code":1000}"#).unwrap()), Ok(Outcome::Info { .. }));
     }
 }

@@ -138,7 +138,7 @@ fn run(nodes: usize, startup_us: Micros, reads: Reads) -> Ending {
     Ending {
         at_us: trace.end_us,
         is_early: trace.is_cut_short,
-        finding: finding.map(|finding| finding.message()).unwrap_or_default(),
+        finding: finding.map_or_default(|finding| finding.message()),
     }
 }
 

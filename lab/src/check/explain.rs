@@ -98,7 +98,7 @@ impl View<'_> {
         }
 
         let calls = self.trace.service_calls(self.settings, op.node, period);
-        let refused = calls.iter().rfind(|call| call.error.is_some()).map(refusal).unwrap_or_default();
+        let refused = calls.iter().rfind(|call| call.error.is_some()).map_or_default(refusal);
         let dropped = self.dropped_during(op).unwrap_or_default();
         evidence.value = dropped.evidence.value;
         evidence.events.extend(dropped.evidence.events);

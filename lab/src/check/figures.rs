@@ -111,7 +111,7 @@ fn measure_load(view: &View<'_>) -> Load {
         *place += 1;
     }
 
-    let worst = starts.windows(2).map(|range| max_per_second(&times[range[0]..range[1]])).max();
+    let worst = starts.array_windows().map(|&[start, end]| max_per_second(&times[start..end])).max();
     let share = if messages.is_empty() { 0.0 } else { busiest as f64 / view.trace.messages.len() as f64 };
     Load { busiest_node_share: share, worst_second: worst.unwrap_or(0) }
 }

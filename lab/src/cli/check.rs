@@ -152,7 +152,7 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
 
 /// The lines below the verdict on a case.
 fn details(case: &Case, played: &Played, has_passed: bool) -> Vec<String> {
-    let mut lines = case.expected.get(played.matched).map(|expected| explain(expected, played)).unwrap_or_default();
+    let mut lines = case.expected.get(played.matched).map_or_default(|expected| explain(expected, played));
     lines.extend(played.failure.iter().map(|failure| format!("  {failure}")));
     let joined = played.others.iter().find_map(|line| joined_messages(line.text.as_bytes()));
     lines.extend(joined.map(|cause| format!("  {cause}")));

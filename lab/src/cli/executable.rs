@@ -21,9 +21,8 @@ pub(super) fn find(path: &Path) -> Result<PathBuf, String> {
 
     let is_executable = fs::metadata(&found).is_ok_and(|data| data.is_file() && data.permissions().mode() & 0o111 != 0);
     if !is_executable {
-        let advice = usual_interpreter(path).map_or_else(String::new, |interpreter| {
-            format!(", or --bin {interpreter} -- {}", quoted(&path.to_string_lossy()))
-        });
+        let advice = usual_interpreter(path)
+            .map_or_default(|interpreter| format!(", or --bin {interpreter} -- {}", quoted(&path.to_string_lossy())));
         return Err(format!("{shown} cannot be executed; chmod +x may help{advice}"));
     }
 

@@ -454,7 +454,7 @@ pub(super) fn report_line(tested: &Tested, challenge: Option<&Challenge>) -> Str
     let failed = failures.map(|complaint| complaint.node);
 
     let subject = tested.report("", challenge).lead().subject;
-    let places = subject.map_or_else(Vec::new, |subject| subject.evidence.places(&tested.history, &tested.trace));
+    let places = subject.map_or_default(|subject| subject.evidence.places(&tested.history, &tested.trace));
     let is_unrelated = |node: &usize| places.iter().all(|(place, _)| place != node);
     let node = failed.filter(has_text).chain(tested.raised.iter().copied()).min_by_key(is_unrelated);
 

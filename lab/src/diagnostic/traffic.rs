@@ -74,7 +74,7 @@ pub(crate) fn too_many(settings: &Settings, history: &History, trace: &Trace) ->
         repeated.or_else(|| explain_single_values(settings, history, trace, replies)).unwrap_or_default();
 
     let cause = cause.unwrap_or_else(|| {
-        let replies = replies.map(|replies| format!(" Each `{}` counts too.", replies.name)).unwrap_or_default();
+        let replies = replies.map_or_default(|replies| format!(" Each `{}` counts too.", replies.name));
         format!("nodes send `{}` too often. Batch for longer, or send to fewer peers.{replies}", commonest.name)
     });
 

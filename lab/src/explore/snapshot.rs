@@ -467,7 +467,7 @@ impl Collector<'_> {
         self.text.clear();
         // Writing to a `Vec` cannot fail.
         while let Ok(Some(sent)) = node.poll_transmit(now, self.text) {
-            let line = self.text.strip_suffix(b"\n").unwrap_or(self.text);
+            let line = self.text.trim_suffix(b"\n");
             let hash = hash::bytes(0, line);
             self.output.lines_hash = hash::part(self.output.lines_hash ^ hash, 2);
             if self.wants_lines {

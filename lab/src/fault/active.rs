@@ -255,7 +255,7 @@ impl ActiveFaults {
         let first = self.nodes;
         let last = first + NEW_MAX - 1;
         let fits = node <= last;
-        if fits { Ok(()) } else { Err(format!("n{node} is out of range; new nodes are n{first} to n{last}")) }
+        fits.ok_or_else(|| format!("n{node} is out of range; new nodes are n{first} to n{last}"))
     }
 
     /// Checks a fault's nodes and rates, regardless of the active faults.
@@ -300,7 +300,7 @@ impl ActiveFaults {
             Planned::Configure(node, _) => node.map_or(Ok(()), |node| self.check_node(node)),
             Planned::Loss(rate) | Planned::Duplicate(rate) => {
                 let allowed = (0.0..=1.0).contains(rate);
-                if allowed { Ok(()) } else { Err(format!("{rate} is not a fraction from 0 to 1")) }
+                allowed.ok_or_else(|| format!("{rate} is not a fraction from 0 to 1"))
             }
         }
     }
@@ -309,7 +309,7 @@ impl ActiveFaults {
         self.check_each(order)?;
         self.check_links()?;
         let all = order.len() == self.count();
-        if all { Ok(()) } else { Err("a ring needs every node once, in the order of the ring".to_owned()) }
+        all.ok_or_else(|| "a ring needs every node once, in the order of the ring".to_owned())
     }
 
     fn check_each(&self, nodes: &[usize]) -> Result<(), String> {

@@ -177,6 +177,8 @@ impl Nemesis {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::settings::{PartitionKind, SECOND};
 
@@ -254,8 +256,8 @@ mod tests {
             let mut all = 0;
             for seed in 0..200 {
                 let faults = faults(&plan(&[kind]), 5, seed, 500 * SECOND);
-                for pair in faults.windows(2) {
-                    let gap = pair[1].0 - pair[0].0;
+                for [earlier, later] in faults.array_windows() {
+                    let gap = later.0 - earlier.0;
                     assert!((1..20 * SECOND).contains(&gap), "{gap}, {kind:?}, seed {seed}");
                     tenths[(gap / (2 * SECOND)) as usize] += 1;
                     all += 1;
@@ -407,7 +409,7 @@ mod tests {
     fn link_faults_precede_a_simultaneous_partition() {
         let first: Vec<_> = faults(&plan(&ALL_KINDS), 2, 1, 0).into_iter().map(|(_, fault)| fault).collect();
         assert_eq!(first[..2], [Fault::Loss(0.1), Fault::Duplicate(0.1)]);
-        assert!(matches!(first[2..], [Fault::Partition { .. }]), "{first:?}");
+        assert_matches!(first[2..], [Fault::Partition { .. }], "{first:?}");
     }
 
     #[test]

@@ -174,7 +174,7 @@ pub(crate) fn at(at_us: Micros) -> String {
 }
 
 fn name(value: &impl clap::ValueEnum) -> String {
-    value.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
+    value.to_possible_value().map_or_default(|value| value.get_name().to_owned())
 }
 
 fn event(what: &str, words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {

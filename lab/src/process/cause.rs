@@ -115,9 +115,9 @@ impl Cause {
 
     /// Describes the cause, with a hint for beginners if there is one.
     pub(super) fn describe(&self) -> String {
-        let place = self.place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
+        let place = self.place.as_ref().map_or_default(|place| format!(" ({place})"));
         let hint = HINTS.iter().find(|(pattern, _)| self.line.contains(pattern));
-        let hint = hint.map(|(_, hint)| format!(". {hint}")).unwrap_or_default();
+        let hint = hint.map_or_default(|(_, hint)| format!(". {hint}"));
         format!("{}{place}{hint}", self.line.trim_end_matches('.'))
     }
 }

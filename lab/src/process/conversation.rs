@@ -207,7 +207,7 @@ pub(crate) fn play(
     signal_group(&child, Signal::KILL);
     child.wait()?;
 
-    played.stderr = String::from_utf8_lossy(&log.recv_timeout(DEFAULT_TIMEOUT).unwrap_or_default()).into_owned();
+    played.stderr = String::from_utf8_lossy_owned(log.recv_timeout(DEFAULT_TIMEOUT).unwrap_or_default());
     if !played.unanswered.is_empty()
         && !played.has_exited
         && let Some(cause) = Cause::find(&played.stderr).filter(|cause| cause.is_error)

@@ -186,7 +186,7 @@ fn check_request(
 
     let mut write = |key: Option<u64>, value: i64| {
         let is_new = written.insert((key, value));
-        if is_new { Ok(()) } else { Err(format!("{value} was written before; each value is written once")) }
+        is_new.ok_or_else(|| format!("{value} was written before; each value is written once"))
     };
     let known = |key: u64| if key < keys { Ok(()) } else { Err(format!("keys must be below {keys}")) };
     match call {

@@ -232,7 +232,7 @@ fn write_nodes_table(out: &mut String, run: &Run<'_>, extras: &Extras<'_>, fault
     let nodes = nodes(run, faults);
     out.push_str("<h2 id=\"nodes\">Nodes</h2>\n");
     if let Some(Chart { wide, narrow, caption }) = uptime_chart(run, faults) {
-        let members = facts::members(run).map_or_else(String::new, |members| format!(" There were {members}."));
+        let members = facts::members(run).map_or_default(|members| format!(" There were {members}."));
         let caption = escape(&(caption + &members));
         add(out, format_args!("<figure class=\"card\">\n<h3>Node uptime</h3>\n<figcaption>{caption}</figcaption>\n"));
         add(out, format_args!("{wide}{narrow}</figure>\n"));

@@ -1,5 +1,6 @@
 //! Tests of the guarantees of all report output.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -144,7 +145,7 @@ fn documents_are_well_formed_and_self_contained() {
                     assert!(!text.contains(outside), "{name}/{file} has {outside}");
                 }
                 let scripts: Vec<&str> = text.split("<script").skip(1).collect();
-                assert!(matches!(scripts[..], [ours] if ours.starts_with(">\n(() => {")), "{name}/{file}: bad script");
+                assert_matches!(scripts[..], [ours] if ours.starts_with(">\n(() => {"), "{name}/{file}: bad script");
             }
         }
     }

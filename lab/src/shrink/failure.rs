@@ -27,6 +27,6 @@ impl<'a> Failure<'a> {
     /// Formats the matching finding of another run as one line.
     pub(crate) fn shown(&self, run: &Judgement) -> String {
         let diagnostic = run.findings.iter().find(|diagnostic| diagnostic.is_like(self.0));
-        diagnostic.map_or_else(String::new, |diagnostic| format!("{}: {}\n", diagnostic.checker, diagnostic.message()))
+        diagnostic.map_or_default(|diagnostic| format!("{}: {}\n", diagnostic.checker, diagnostic.message()))
     }
 }

@@ -1,5 +1,6 @@
 //! Exhaustive exploration: correct nodes pass, defects are found, and a trail reproduces each defect.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use clap::ValueEnum as _;
@@ -115,7 +116,7 @@ fn empty_node_after_a_crash_has_a_short_trail() {
     let report = run(&crash()).unwrap();
     assert_eq!(report.ended, Ended::Violated);
     let found = report.found.unwrap();
-    assert!(matches!(found.violation, Violation::Differ { silent: true, .. }), "{:?}", found.violation);
+    assert_matches!(found.violation, Violation::Differ { silent: true, .. }, "{:?}", found.violation);
     assert!(found.trail.steps.len() <= 4 && found.found_reach <= 4, "{found:?}");
     assert!(found.trail.steps.iter().any(|step| matches!(step, Step::Crash(_))), "{}", found.trail);
     assert!(found.on_heap);
@@ -165,7 +166,7 @@ fn rule_shows_another_is_needed() {
     let relay = Options { nodes: 2, strategies: Strategies::Relay, greeted: true, ..rumor.clone() };
     for options in [rumor, relay] {
         let violation = assert_rule_is_needed(Rule::ShowsAnother, &options);
-        assert!(matches!(violation, Violation::Overruled { .. }), "{violation}");
+        assert_matches!(violation, Violation::Overruled { .. }, "{violation}");
     }
 }
 
@@ -179,7 +180,7 @@ fn rule_every_change_is_needed() {
 
     for options in [rumor, relay] {
         let violation = assert_rule_is_needed(Rule::EveryChange, &options);
-        assert!(matches!(violation, Violation::Differ { silent: true, .. }), "{violation}");
+        assert_matches!(violation, Violation::Differ { silent: true, .. }, "{violation}");
     }
 }
 
@@ -188,7 +189,7 @@ fn rule_every_change_is_needed() {
 fn rule_stable_by_all_is_needed() {
     let cut = Options { cuts: 1, time_limit_s: 30, ..detours(Strategies::Relay, 2) };
     let violation = assert_rule_is_needed(Rule::StableByAll, &cut);
-    assert!(matches!(violation, Violation::Unsettled { silent: true, .. }), "{violation}");
+    assert_matches!(violation, Violation::Unsettled { silent: true, .. }, "{violation}");
 }
 
 /// The protocol's example: a state is declared stable without the partitioned member, and then the relay dies.
@@ -199,7 +200,7 @@ fn without_stable_by_all_a_dead_relay_loses_a_value() {
     let dies =
         Options { cuts: 1, deaths: 1, lenient: true, time_limit_s: 30, without, ..detours(Strategies::Relay, 3) };
     let Found { violation, trail, .. } = run(&dies).unwrap().found.unwrap();
-    assert!(matches!(violation, Violation::Differ { silent: true, .. }), "{violation}");
+    assert_matches!(violation, Violation::Differ { silent: true, .. }, "{violation}");
     assert!(trail.steps.iter().any(|step| matches!(step, Step::Kill(_))), "{trail}");
 
     let with_it = Trail { options: Options { without: Vec::new(), ..trail.options }, steps: trail.steps };
@@ -212,7 +213,7 @@ fn rule_fit_relay_is_needed() {
     let writes = vec![Kind::Set; 2];
     let small = Options { small: Some(0), recovery_s: 60, writes, ..detours(Strategies::Relay, 2) };
     let violation = assert_rule_is_needed(Rule::FitRelay, &small);
-    assert!(matches!(violation, Violation::Differ { .. }), "{violation}");
+    assert_matches!(violation, Violation::Differ { .. }, "{violation}");
 }
 
 #[test]
@@ -379,7 +380,7 @@ fn a_missing_later_write_excuses_no_return_unless_it_has_caused_a_skip() {
         let replayed = replay(&trail.parse().unwrap(), ON_FIXED_STORAGE).unwrap();
 
         assert_eq!(replayed.skipped, [], "{}", replayed.told);
-        assert!(matches!(replayed.violation, Some(Violation::Forgot { node: 0, .. })), "{}", replayed.told);
+        assert_matches!(replayed.violation, Some(Violation::Forgot { node: 0, .. }), "{}", replayed.told);
     }
 }
 
@@ -435,7 +436,7 @@ fn rule_hand_over_is_needed() {
     let steps = [Step::Wait, Step::Wait, Step::Wait, Step::Write(Kind::Set, 1), Step::Kill(1), Step::Leave(0)];
     let options = Options { from: steps.to_vec(), writes: Vec::new(), ..detours(Strategies::Relay, 0) };
     let violation = assert_rule_is_needed(Rule::HandOver, &options);
-    assert!(matches!(violation, Violation::Lost { .. }), "{violation}");
+    assert_matches!(violation, Violation::Lost { .. }, "{violation}");
 }
 
 #[test]

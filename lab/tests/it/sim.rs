@@ -1,5 +1,7 @@
 //! The command `sim`: its verdicts, its summary and the documented limits that it counts.
 
+use std::assert_matches;
+
 use crate::cli::lab;
 
 const PLAIN_MAP: &str = "--feature-level 0";
@@ -104,7 +106,7 @@ fn totals(name: &str, schedule: &str, options: &str) -> Totals {
     let command = format!("sim --schedule {name}.schedule --summary {name}.txt {options}");
 
     let (status, out, err) = lab(&command.split_whitespace().collect::<Vec<_>>());
-    assert!(matches!(status, Some(0 | 1)), "{out}{err}");
+    assert_matches!(status, Some(0 | 1), "{out}{err}");
 
     let summary = std::fs::read_to_string(folder.join(format!("{name}.txt"))).unwrap();
     let total = |label: &str| summary.lines().find_map(|line| line.strip_prefix(label)).unwrap().parse().unwrap();

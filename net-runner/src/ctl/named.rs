@@ -29,7 +29,7 @@ pub(super) async fn counters(node: &Node<'_>, command: Option<&Counters>, is_jso
         }
         Some(Counters::Get { name }) => Ok(node.find(&path(name)).await? + "\n"),
         Some(Counters::Add { name, delta, ttl }) => {
-            let path = path(name) + &ttl.map_or_else(String::new, |ttl| format!("?ttl={}", ttl_parameter(ttl)));
+            let path = path(name) + &ttl.map_or_default(|ttl| format!("?ttl={}", ttl_parameter(ttl)));
             let answer = node.add(&path, delta.to_string()).await?;
             Ok(render_unless_json(answer, is_json, |answer| plain(&answer["value"]) + "\n"))
         }
@@ -43,7 +43,7 @@ pub(super) async fn sets(node: &Node<'_>, command: Option<&Sets>, is_json: bool)
     let path = |name: &str, element: &str| format!("{}/{}", set(name), utf8_percent_encode(element, NON_ALPHANUMERIC));
     let copies = |members: &Option<String>| {
         let encoded = members.as_ref().map(|members| utf8_percent_encode(members, NON_ALPHANUMERIC));
-        encoded.map_or_else(String::new, |members| format!("?members={members}"))
+        encoded.map_or_default(|members| format!("?members={members}"))
     };
 
     match command {

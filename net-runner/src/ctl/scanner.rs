@@ -227,6 +227,7 @@ impl<'a> Scanner<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::Write as _;
 
     use super::*;
@@ -260,6 +261,6 @@ mod tests {
     #[test]
     fn a_string_beyond_the_limit_is_rejected() {
         let text = format!(r#"{{"value":"{}"}}"#, "x".repeat(PART_BYTES));
-        assert!(matches!(scan(text.as_bytes()), Err(Error::TooLarge)));
+        assert_matches!(scan(text.as_bytes()), Err(Error::TooLarge));
     }
 }

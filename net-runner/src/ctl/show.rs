@@ -137,7 +137,7 @@ fn members(answer: &Value) -> String {
 fn links(answer: &Value) -> String {
     let mut table = table(&["node", "address", "round trip", "since"]);
     for link in answer["links"].as_array().into_iter().flatten() {
-        let round_trip = link["round_trip_ms"].as_f64().map_or_else(String::new, |ms| format!("{ms:.1} ms"));
+        let round_trip = link["round_trip_ms"].as_f64().map_or_default(|ms| format!("{ms:.1} ms"));
         table.add_row([
             plain(&link["name"]),
             plain(&link["address"]),
@@ -206,7 +206,7 @@ fn list(answer: &Value, name: &str, line: impl Fn(&Value) -> String) -> String {
     let mut text: String = answer[name].as_array().into_iter().flatten().map(|item| line(item) + "\n").collect();
     if !answer["next"].is_null() {
         let next = plain(&answer["next"]);
-        let all = answer["count"].as_u64().map_or_else(String::new, |count| format!("{count} in total: "));
+        let all = answer["count"].as_u64().map_or_default(|count| format!("{count} in total: "));
         text += &format!("({all}--from {next} shows more)\n");
     }
     text

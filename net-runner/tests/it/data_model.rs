@@ -147,7 +147,7 @@ impl Cluster {
     fn ctl(&self, command: &str, kind: Type, name: &str, value: &str) -> Option<String> {
         let address = self.service.http.to_string();
         let selector = kind.selector().map(|it| it.replace('_', "-"));
-        let selector = selector.map(|selector| format!("--{selector}=a")).unwrap_or_default();
+        let selector = selector.map_or_default(|selector| format!("--{selector}=a"));
         let mut args = vec!["ctl", "--node", &address, command, name, value, &selector];
         args.retain(|arg| !arg.is_empty());
 
@@ -157,7 +157,7 @@ impl Cluster {
     }
 
     fn http(&self, method: &str, kind: Type, name: &str, body: &str) -> Option<String> {
-        let selector = kind.selector().map(|selector| format!("?{selector}=a")).unwrap_or_default();
+        let selector = kind.selector().map_or_default(|selector| format!("?{selector}=a"));
         let (status, body) = self.service.ask(method, &format!("/keys/{name}{selector}"), body);
         assert!(status == 200 || method == "GET" && status == 404, "{method} {name}: {body}");
         (status == 200).then_some(body)

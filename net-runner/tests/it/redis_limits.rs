@@ -1,5 +1,7 @@
 //! Redis clients of a store that is nearly full, and of a full disk.
 
+use std::assert_matches;
+
 use crate::support::{Folder, Node, until};
 
 /// Runs a check on a node without a disk and on one with a disk. Each can store 200 keys.
@@ -97,7 +99,7 @@ fn replies_that_depend_on_a_failed_disk_write_become_errors() {
 
         let replies = client.pipeline(["GET a", "INCR a", "GET b", "GET a", "PING"]);
         let words: Vec<_> = replies.iter().filter_map(|reply| reply.split(' ').next()).collect();
-        assert!(matches!(words[..], ["1", "-MISCONF", "1", "-MISCONF" | "1", _]), "{replies:?}");
+        assert_matches!(words[..], ["1", "-MISCONF", "1", "-MISCONF" | "1", _], "{replies:?}");
         words[3..] == ["-MISCONF", "+PONG"]
     });
     client.expect(&[("GET a", "1"), ("SET b 2", "-MISCONF ...")]);

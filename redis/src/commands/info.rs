@@ -1,5 +1,6 @@
 //! Commands that describe the server.
 
+use core::fmt::NumBuffer;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -309,7 +310,7 @@ pub(crate) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
 
 pub(crate) fn time(cx: &mut Context<'_, '_>, _: Args<'_>) -> Result {
     cx.out.array(2);
-    cx.out.bulk(itoa::Buffer::new().format(cx.wall_us / 1_000_000).as_bytes());
-    cx.out.bulk(itoa::Buffer::new().format(cx.wall_us % 1_000_000).as_bytes());
+    cx.out.bulk((cx.wall_us / 1_000_000).format_into(&mut NumBuffer::new()).as_bytes());
+    cx.out.bulk((cx.wall_us % 1_000_000).format_into(&mut NumBuffer::new()).as_bytes());
     Ok(())
 }

@@ -2,6 +2,7 @@
 //!
 //! These handlers do so in one step, which transactions and scripts need. Otherwise `redis/steps.rs` runs the commands.
 
+use core::fmt::NumBuffer;
 use std::ops::Range;
 
 use rumormill_cluster::front_end::access::Role;
@@ -185,7 +186,7 @@ pub(crate) fn scan_page(
     names.check_size()?;
 
     out.array(2);
-    out.bulk(itoa::Buffer::new().format(next.unwrap_or(0)).as_bytes());
+    out.bulk(next.unwrap_or(0).format_into(&mut NumBuffer::new()).as_bytes());
     out.array(count);
     out.bytes.append(&mut names.bytes);
     Ok(())

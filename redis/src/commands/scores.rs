@@ -1,5 +1,7 @@
 //! Parses and prints scores as Redis does, which uses `strtod` and `%.17g`.
 
+use core::fmt::NumBuffer;
+
 use crate::error::{Error, Result};
 use crate::reply::Replies;
 
@@ -33,7 +35,7 @@ pub(super) struct ScoreBound {
 
 impl ScoreBound {
     pub(super) fn parse(text: &[u8]) -> Result<Self> {
-        let digits = text.strip_prefix(b"(").unwrap_or(text);
+        let digits = text.trim_prefix(b"(");
         let score = if digits.is_empty() { Some(0.0) } else { parse_number(digits.trim_ascii_start()) };
         let score = score.ok_or(Error::fixed("ERR min or max is not a float"))?;
         Ok(Self { score, is_excluded: text.starts_with(b"(") })
@@ -53,7 +55,7 @@ impl ScoreBound {
 /// A score with 17 significant digits, without trailing zeros.
 pub(super) fn format_score(score: f64) -> String {
     if score.fract() == 0.0 && score.abs() < 1e17 {
-        return itoa::Buffer::new().format(score as i64).into();
+        return (score as i64).format_into(&mut NumBuffer::new()).into();
     }
 
     let scientific = format!("{score:.16e}");

@@ -295,6 +295,6 @@ fn raised(value: &Value, sha: &str, line: Option<usize>) -> Error {
         },
         other => format!("ERR {}", other.to_string().unwrap_or_default()),
     };
-    let place = line.map(|line| format!(", on {SCRIPT_NAME}:{line}.")).unwrap_or_default();
+    let place = line.map_or_default(|line| format!(", on {SCRIPT_NAME}:{line}."));
     Error::new(format!("{text} script: {sha}{place}"))
 }

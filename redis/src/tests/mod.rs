@@ -215,7 +215,7 @@ impl Client {
                 _ => {}
             }
 
-            words.push(line.strip_suffix("\r\n").unwrap_or(&line).to_owned());
+            words.push(line.trim_suffix("\r\n").to_owned());
             missing -= 1;
         }
         words.join(" ")

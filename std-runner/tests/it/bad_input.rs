@@ -1,6 +1,7 @@
 //! Tests each row of the client protocol's table of bad input: the error is clear, no data is lost, and the next line
 //! is answered normally.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::support::Node;
@@ -70,7 +71,7 @@ fn a_very_long_unknown_type_is_an_error() {
     let mut node = Node::start(1, &[]);
     let reply = node.ask(&with_long_strings(r#""type":"LONG""#));
     assert_eq!(reply.kind(), "error", "{}", reply.text);
-    assert!(matches!(reply.integer("code"), 10 | 12), "{}", reply.text);
+    assert_matches!(reply.integer("code"), 10 | 12, "{}", reply.text);
     node.still_answers();
     node.finish_cleanly();
 }

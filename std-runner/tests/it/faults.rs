@@ -373,7 +373,7 @@ fn queued_log_lines_are_written_once_stderr_is_read() {
     let reading = thread::spawn(move || {
         let mut text = Vec::new();
         let _ = stderr.read_to_end(&mut text);
-        String::from_utf8_lossy(&text).into_owned()
+        String::from_utf8_lossy_owned(text)
     });
     exchange(&mut child, &format!("third\n{echo}\n"), 1);
 

@@ -294,7 +294,7 @@ fn plain_numbers(text: &[u8]) -> String {
 fn section<'a>(help: &'a str, option: &str) -> Option<String> {
     // A list of possible values has dashes too, but not before a letter.
     let is_option = |line: &&'a str| {
-        let name = line.trim_start().strip_prefix('-').map(|name| name.strip_prefix('-').unwrap_or(name));
+        let name = line.trim_start().strip_prefix('-').map(|name| name.trim_prefix('-'));
         name.is_some_and(|name| name.starts_with(|c: char| c.is_ascii_alphabetic()))
     };
     let is_this_one =

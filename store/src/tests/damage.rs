@@ -1,5 +1,6 @@
 //! Corrupt files.
 
+use std::assert_matches;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rand::{RngExt as _, SeedableRng as _};
@@ -119,7 +120,7 @@ fn a_corrupt_durable_record_is_not_taken_for_a_torn_write() {
     file[place] = b'T';
 
     let refusal = open(&MemoryDisk::new(file)).unwrap_err();
-    assert!(matches!(&refusal, Refusal::Damaged(what) if what.contains("record 2")), "{refusal:?}");
+    assert_matches!(&refusal, Refusal::Damaged(what) if what.contains("record 2"));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Full and failing disks.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 
 use rand::{RngExt as _, SeedableRng as _};
@@ -75,11 +76,11 @@ fn a_short_record_fits_after_a_long_one_is_rejected() {
     disk.state().capacity = Some(100_000);
 
     for _ in 0..3 {
-        assert!(matches!(log.append(1, &[1; 200_000], 0), Err(AppendError::NoRoom)));
+        assert_matches!(log.append(1, &[1; 200_000], 0), Err(AppendError::NoRoom));
     }
 
     log.append(1, b"short", 0).unwrap();
-    assert!(matches!(log.append(2, &[1; 200_000], 0), Err(AppendError::NoRoom)));
+    assert_matches!(log.append(2, &[1; 200_000], 0), Err(AppendError::NoRoom));
 
     disk.state().capacity = Some(1 << 20);
     log.append(2, &[1; 200_000], 0).unwrap();
@@ -95,7 +96,7 @@ fn fragments_of_two_attempts_do_not_combine() {
     let mut file = disk.state().bytes.clone();
 
     disk.state().capacity = Some(180_000);
-    assert!(matches!(log.append(1, &[1; 190_000], 0), Err(AppendError::NoRoom)));
+    assert_matches!(log.append(1, &[1; 190_000], 0), Err(AppendError::NoRoom));
     disk.state().capacity = None;
     log.append(1, &[2; 190_000], 0).unwrap();
 
@@ -131,9 +132,9 @@ fn a_failed_sync_is_fatal_even_if_it_reports_a_full_disk() {
         log.append(1, b"one", 0).unwrap();
 
         disk.state().sync_error = Some(kind);
-        assert!(matches!(log.append(2, b"two", 0), Err(AppendError::Failed(_))), "{kind}");
+        assert_matches!(log.append(2, b"two", 0), Err(AppendError::Failed(_)), "{kind}");
 
         disk.state().sync_error = None;
-        assert!(matches!(log.append(2, b"two", 0), Err(AppendError::Failed(_))), "{kind}: the log should stay failed");
+        assert_matches!(log.append(2, b"two", 0), Err(AppendError::Failed(_)), "{kind}: the log should stay failed");
     }
 }

@@ -4,6 +4,8 @@
 //! recorded operation. The surviving file must contain every durable record, and no other except the one in flight. The
 //! next run starts from one of these files. `RUMORMILL_SEEDS` sets the number of seeds.
 
+use std::assert_matches;
+
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
 use rumormill_sim::seeds::{is_full, reseed, seeds};
@@ -168,5 +170,5 @@ fn durable_records_survive_a_power_cut_at_any_event() {
 fn a_new_log_is_durable_before_it_is_renamed() {
     let disk = MemoryDisk::with_log();
     let events = &disk.state().events;
-    assert!(matches!(events.last(), Some(Event::Sync)), "{:?} was not synced", events.last());
+    assert_matches!(events.last(), Some(Event::Sync), "{:?} was not synced", events.last());
 }

@@ -1,5 +1,6 @@
 //! The data directory on a real file system.
 
+use std::assert_matches;
 use std::fs::{self, OpenOptions};
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::FileExt as _;
@@ -52,7 +53,7 @@ fn a_directory_stays_locked_after_its_lock_file_was_deleted() {
 
     fs::remove_file(directory.path().join("lock")).unwrap();
 
-    assert!(matches!(Directory::open(parent.path(), "n1"), Err(OpenError::InUse(_))));
+    assert_matches!(Directory::open(parent.path(), "n1"), Err(OpenError::InUse(_)));
     drop(directory);
     assert_eq!(records(&Directory::open(parent.path(), "n1").unwrap()), [(1, b"kept".to_vec())]);
 }
@@ -68,7 +69,7 @@ fn a_next_log_is_locked_while_it_is_written_and_deleted_by_a_restart() {
 
     disk.switch_to(LogFile::Next, "n1").unwrap();
     fs::remove_file(folder.join("lock")).unwrap();
-    assert!(matches!(Directory::open(parent.path(), "n1"), Err(OpenError::InUse(_))));
+    assert_matches!(Directory::open(parent.path(), "n1"), Err(OpenError::InUse(_)));
     assert!(LogFile::Next.path(&folder).exists());
 
     drop(disk);
@@ -160,13 +161,13 @@ fn a_foreign_directory_or_version_is_rejected_unchanged() {
     let before = fs::read(&file).unwrap();
 
     let refusal = Directory::open(parent.path(), "n2").unwrap_err();
-    assert!(matches!(&refusal, OpenError::Foreign(_, node) if node == "n1"), "{refusal}");
+    assert_matches!(&refusal, OpenError::Foreign(_, node) if node == "n1", "{refusal}");
     assert!(fs::read(&file).unwrap() == before);
 
     // The format version is at offset 16.
     OpenOptions::new().write(true).open(&file).unwrap().write_all_at(&[1], 16).unwrap();
     let refusal = Directory::open(parent.path(), "n2").unwrap_err();
-    assert!(matches!(refusal, OpenError::Version(_, 1)), "{refusal}");
+    assert_matches!(refusal, OpenError::Version(_, 1), "{refusal}");
 }
 
 #[test]
@@ -183,7 +184,7 @@ fn creation_is_retried_but_an_empty_log_is_corrupt() {
     // `records` only ever names a complete file, so an empty one is corrupt.
     fs::write(folder.join("records"), b"").unwrap();
     let refusal = Directory::open(parent.path(), "n1").unwrap_err();
-    assert!(matches!(refusal, OpenError::Damaged(..)), "{refusal}");
+    assert_matches!(refusal, OpenError::Damaged(..), "{refusal}");
     assert_eq!(fs::metadata(folder.join("records")).unwrap().len(), 0);
 }
 
@@ -210,10 +211,10 @@ fn a_full_file_system_rejects_records_until_space_is_freed() {
                 Err(refusal) => break refusal,
             }
         };
-        assert!(matches!(refusal, AppendError::NoRoom), "{refusal}");
+        assert_matches!(refusal, AppendError::NoRoom, "{refusal}");
         let number = directory.next_number();
         assert!(number > 10, "the disk filled up after only {number} records");
-        assert!(matches!(directory.append(number, &bytes, 0), Err(AppendError::NoRoom)));
+        assert_matches!(directory.append(number, &bytes, 0), Err(AppendError::NoRoom));
 
         fs::write(parent.path().join("other"), []).unwrap();
         directory.append(number, &bytes, 0).unwrap();

@@ -1,7 +1,6 @@
 //! Fleets that fill their flash. `run` builds and starts this program.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::process::ExitCode;
 use std::rc::Rc;
 
@@ -26,13 +25,13 @@ fixed_storage! {
 struct Flash(Rc<RefCell<Vec<u8>>>);
 
 impl ErrorType for Flash {
-    type Error = Infallible;
+    type Error = !;
 }
 
 impl ReadNorFlash for Flash {
     const READ_SIZE: usize = 4;
 
-    fn read(&mut self, at: u32, bytes: &mut [u8]) -> Result<(), Infallible> {
+    fn read(&mut self, at: u32, bytes: &mut [u8]) -> Result<(), !> {
         bytes.copy_from_slice(&self.0.borrow()[at as usize..][..bytes.len()]);
         Ok(())
     }
@@ -46,12 +45,12 @@ impl NorFlash for Flash {
     const WRITE_SIZE: usize = 4;
     const ERASE_SIZE: usize = 1_024;
 
-    fn erase(&mut self, from: u32, to: u32) -> Result<(), Infallible> {
+    fn erase(&mut self, from: u32, to: u32) -> Result<(), !> {
         self.0.borrow_mut()[from as usize..to as usize].fill(0xff);
         Ok(())
     }
 
-    fn write(&mut self, at: u32, bytes: &[u8]) -> Result<(), Infallible> {
+    fn write(&mut self, at: u32, bytes: &[u8]) -> Result<(), !> {
         self.0.borrow_mut()[at as usize..][..bytes.len()].copy_from_slice(bytes);
         Ok(())
     }

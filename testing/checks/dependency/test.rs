@@ -1,5 +1,6 @@
 //! What a program may rely on after adding `rumormill-cluster` as a dependency.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use rumormill_cluster::{Builder, Error, Node};
@@ -19,7 +20,7 @@ fn json_maps_stay_sorted() {
 #[tokio::test]
 async fn without_a_provider_only_the_test_network_starts_nodes() {
     let builder = Node::builder("one").secret("a secret that only a test uses").listen("127.0.0.1:0".parse().unwrap());
-    assert!(matches!(builder.start().await, Err(Error::Options(why)) if why.contains("`ring` or `aws-lc-rs`")));
+    assert_matches!(builder.start().await, Err(Error::Options(why)) if why.contains("`ring` or `aws-lc-rs`"));
     let node = joined(rumormill_cluster::test_util::Network::new().builder("one")).await;
     node.map::<u8>("map").insert("key", &1).await.unwrap();
 }
@@ -48,7 +49,7 @@ async fn floats_replicate_exactly_and_must_be_finite() {
     assert_eq!(two.map("floats").get("key").unwrap(), Some(floats.clone()));
 
     for float in [f64::NAN, f64::INFINITY] {
-        assert!(matches!(map.insert("key", &vec![float]).await, Err(Error::Serde { .. })));
+        assert_matches!(map.insert("key", &vec![float]).await, Err(Error::Serde { .. }));
     }
     assert_eq!(map.get("key").unwrap(), Some(floats));
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::write_queue::QUEUED_BYTES_MAX;
@@ -164,5 +166,5 @@ async fn a_node_is_reached_at_any_address_but_only_with_its_key() {
 
     // A node without an IPv6 socket cannot dial an IPv6 address.
     let (narrow, _) = node(3, &LISTEN[..1]);
-    assert!(matches!(narrow.dial(&[its_key], &two.addresses()[1..]).await, Err(Disconnect::Failed(_))));
+    assert_matches!(narrow.dial(&[its_key], &two.addresses()[1..]).await, Err(Disconnect::Failed(_)));
 }

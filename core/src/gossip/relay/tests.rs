@@ -102,7 +102,7 @@ fn asking(messages: &[Message], want: Want) -> Vec<Message> {
 }
 
 fn pauses(messages: &[Message]) -> Vec<u64> {
-    times(messages).windows(2).map(|pair| pair[1] - pair[0]).collect()
+    times(messages).array_windows().map(|[earlier, later]| later - earlier).collect()
 }
 
 /// Like [`bench`], without the pulls of a new incarnation, which go to random peers.

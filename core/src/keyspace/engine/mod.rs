@@ -357,6 +357,6 @@ impl<S: Product> Engine<S> {
 
     pub(in crate::keyspace) fn deletion_stats(&self) -> DeletionStats {
         let (holes, hole_overflows) = self.replica.store.map.hole_counts();
-        DeletionStats { holes, hole_overflows, ..self.keyspace.as_deref().map(|state| state.stats).unwrap_or_default() }
+        DeletionStats { holes, hole_overflows, ..self.keyspace.as_deref().map_or_default(|state| state.stats) }
     }
 }

@@ -61,7 +61,7 @@ impl Decimal {
         let text = core::str::from_utf8(text).ok().filter(|text| text.len() <= TEXT_BYTES_MAX);
         let text = text.ok_or(TypeError::NotANumber)?;
 
-        let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+        let unsigned = text.trim_prefix(['+', '-']);
         let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
         let (before, after) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let digits = before.bytes().chain(after.bytes());

@@ -202,7 +202,7 @@ impl<S: Product> Transaction<'_, S> {
     }
 
     fn sorted_members(&self, key: &str) -> Vec<(u64, Cow<'_, [u8]>)> {
-        let members = self.view().found(key).map(|found| found.scores()).unwrap_or_default();
+        let members = self.view().found(key).map_or_default(|found| found.scores());
         let mut members: Vec<_> = members.into_iter().map(|(name, score)| (sortable(score), name.to_bytes())).collect();
         members.sort_unstable();
         members

@@ -1,6 +1,5 @@
 //! Fallbacks for builds without the feature `fast`. Each item is a plain implementation or a no-op.
 
-use core::convert::Infallible;
 use core::marker::PhantomData;
 
 use super::super::encode::Out;
@@ -56,7 +55,7 @@ impl Kept<'_> {
 
 /// An uninhabited block, so every line is written piece by piece.
 #[derive(Debug)]
-pub(crate) struct Block<'b>(Infallible, PhantomData<&'b ()>);
+pub(crate) struct Block<'b>(!, PhantomData<&'b ()>);
 
 impl<'b> Block<'b> {
     /// Always `None`.

@@ -56,7 +56,7 @@ impl Place {
     #[cold]
     fn unusual_integer(self, line: &[u8]) -> Option<i64> {
         let text = self.of(line)?;
-        let magnitude = text.strip_prefix(b"-").unwrap_or(text);
+        let magnitude = text.trim_prefix(b"-");
         if !(1..=DIGITS_MAX).contains(&magnitude.len()) {
             return None;
         }

@@ -1,5 +1,7 @@
 //! Tests of message decoding.
 
+use core::assert_matches;
+
 use super::*;
 use crate::wire::field::{BadField, Why};
 use crate::wire::json::{DEPTH_MAX, Malformed};
@@ -32,7 +34,7 @@ fn non_messages_and_invalid_json_have_different_errors() {
         assert_eq!(refusal(line), Some(Malformed::NotAMessage), "{line}");
     }
     for line in ["", "{", "5 5", "[", r#"{"body":{}"#, r#"{"body":{}}x"#, r#"{"body":{},}"#, r#"{"body":{"a":1,}}"#] {
-        assert!(matches!(refusal(line), Some(Malformed::Syntax { .. })), "{line}");
+        assert_matches!(refusal(line), Some(Malformed::Syntax { .. }), "{line}");
     }
     assert_eq!(refusal(r#"{"body":{}}"#), None);
 }

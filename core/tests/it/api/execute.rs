@@ -1,5 +1,7 @@
 //! Typed client operations: `Member::execute` and its receipts.
 
+use std::assert_matches;
+
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Bound, Config, Member, Node, Operation, OperationErrorKind as Kind, ServiceApi as _, Value};
 
@@ -65,7 +67,7 @@ fn a_receipt_reports_durability_and_rollback() {
     let batch = node.poll_persist(at(2), &mut Vec::new()).unwrap().unwrap();
     node.handle_disk_full(at(2), batch.number);
     let error = member(&mut node).is_committed(&second).unwrap_err();
-    assert!(matches!((error.kind(), error.code()), (Kind::Full(Bound::Disk(_)), 11)), "{error}");
+    assert_matches!((error.kind(), error.code()), (Kind::Full(Bound::Disk(_)), 11), "{error}");
 
     assert_eq!(member(&mut node).read_key(at(3), KEY), Ok(Value::Int(1)));
     let no_op = member(&mut node).execute(at(3), Operation::SetRemove { set: "set", element: "absent" }).unwrap();

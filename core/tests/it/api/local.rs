@@ -1,5 +1,7 @@
 //! Local changes from clients and from the embedding program: their requirements, and the state after a rejection.
 
+use std::assert_matches;
+
 use rumormill_core::replicated::Bound;
 use rumormill_core::storage::{Heap, Limits, Storage, Tiny};
 use rumormill_core::{
@@ -475,7 +477,7 @@ fn unanswered_lines_before_init_are_counted() {
         (r#"{"src":"c1","dest":"n1","body":{"type":"read","msg_id":2}}"#, Err(Rejected::ReplyPending)),
     ];
 
-    assert!(matches!(bench.node.handle_line(now, b"{"), Err(Rejected::Malformed(_))));
+    assert_matches!(bench.node.handle_line(now, b"{"), Err(Rejected::Malformed(_)));
     for (line, handled) in lines {
         assert_eq!(bench.node.handle_line(now, line.as_bytes()), handled, "{line}");
     }
@@ -512,7 +514,7 @@ impl Sink for Full {
 fn fixed_storage_capacities_cannot_be_changed() {
     let limits = Limits { events: Tiny::LIMITS.events + 1, ..Tiny::LIMITS };
     let config = Config { max_message_bytes: 1_024, ..Config::default() };
-    assert!(matches!(node_with_limits::<Tiny>(config, limits), Err(ConfigError::Capacity { .. })));
+    assert_matches!(node_with_limits::<Tiny>(config, limits), Err(ConfigError::Capacity { .. }));
     assert!(node_with_limits::<Tiny>(config, Tiny::LIMITS).is_ok());
     assert!(node_with_limits::<Heap>(Config::default(), Limits { events: 10, ..Heap::LIMITS }).is_ok());
 

@@ -1,6 +1,8 @@
 //! Strings of up to 65,536 bytes, which only heap storage supports: with both strategies, with escapes, repeatedly
 //! overwritten, and with a full store.
 
+use std::assert_matches;
+
 use rumormill_core::storage::{Heap, Limits, Storage as _, TEXT_BYTES_MAX};
 use rumormill_core::{Change, Config, Member, Strategy, UpdateError, Value};
 use rumormill_sim::{Delay, Links, State};
@@ -241,7 +243,7 @@ fn a_local_write_to_a_full_arena_fails_and_uses_no_dot() {
 
     let write = Change::Write { key: Value::Int(9), value: Value::Text("b") };
     let refused = sim.with(0, |node, now| node.update(now, write));
-    assert!(matches!(refused, Err(UpdateError::Full(_))), "{refused:?}");
+    assert_matches!(refused, Err(UpdateError::Full(_)));
     assert_eq!(before, (State::of(sim.node(0)).map, sim.node(0).replica().own_seq(), sim.node(0).digest()));
 
     // A value that is no longer than the one it replaces always fits, and freed space can be reused.

@@ -1,6 +1,8 @@
 //! A custom data type with a table, which maps each name to the largest number written for it. It uses strings, one
 //! tree per row, its own limit, and the tick lane.
 
+use std::assert_matches;
+
 use rumormill_core::data_type::{
     Applied, Arg, At, Bound, Causality, Dot, Ends, Entry, Lane, Link, Linked, Merged, Refused, Replicated, Replied,
     Request, RequestContext, RequestError, Requests, RowId, Strings, Tag, Waiting, With, mix2,
@@ -362,7 +364,7 @@ fn an_entry_too_large_for_any_message_is_rejected_locally() {
 
     let counted = Event::Changed { change: Applied::Counted(i64::MAX.into()), by: "n1" };
     assert_eq!(member.poll_event(), Some(counted));
-    assert!(matches!(member.poll_event(), Some(Event::Changed { change: Applied::Other(_), by: "n1" })));
+    assert_matches!(member.poll_event(), Some(Event::Changed { change: Applied::Other(_), by: "n1" }));
 }
 
 #[test]

@@ -293,7 +293,7 @@ impl Item {
 
         let limits = match stamp_us {
             Some(stamp_us) => self.causes_of_return(seat, Version::of_write(stamp_us), circumstances),
-            None => lost.map(|lost| self.causes_of_loss(lost, circumstances)).unwrap_or_default(),
+            None => lost.map_or_default(|lost| self.causes_of_loss(lost, circumstances)),
         };
         if let Some(limit) = limits.into_iter().find(|limit| limit.span() >= span) {
             return Finding::Limit(limit);

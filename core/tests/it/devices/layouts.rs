@@ -1,5 +1,7 @@
 //! Sensors on a radio that reaches only their neighbours, with frames of 222 bytes and 20 % loss.
 
+use std::assert_matches;
+
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Change, Config, Member, NodeIndex, Now, Standing, UpdateError, Value};
 use rumormill_sim::{Cluster, Delay, Links, Speaker};
@@ -51,7 +53,7 @@ pub(crate) fn update(radio: &mut Radio, at: usize, change: Change<'_>) {
 /// Changes a key, unless the node refuses that because it has not caught up since its start.
 fn try_overwrite(radio: &mut Radio, at: usize, change: Change<'_>) {
     let result = radio.with(at, |node, now| node.update(now, change));
-    assert!(matches!(result, Ok(_) | Err(UpdateError::NotCaughtUp)), "{result:?}");
+    assert_matches!(result, Ok(_) | Err(UpdateError::NotCaughtUp));
 }
 
 /// Makes a change and runs for a minute. Returns the time until all running nodes had the change, in steps of 100 ms.

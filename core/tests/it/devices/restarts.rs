@@ -1,5 +1,7 @@
 //! Diskless devices that restart more often than their cluster has rows.
 
+use std::assert_matches;
+
 use rumormill_core::storage::Tiny;
 use rumormill_core::{Change, Config, Event, Member, Strategy, UpdateError, Value};
 use rumormill_sim::{Cluster, Delay, Links, Seat};
@@ -155,7 +157,7 @@ fn a_device_recovers_in_a_cluster_whose_rows_it_has_exhausted() {
     for _ in 0..23 {
         start_and_finish(&mut cluster);
     }
-    assert!(matches!(cluster.with(DEVICE, |node, now| node.update(now, Change::Add(1))), Err(UpdateError::Full(_))));
+    assert_matches!(cluster.with(DEVICE, |node, now| node.update(now, Change::Add(1))), Err(UpdateError::Full(_)));
 
     cycle(&mut cluster, 5);
     update(&mut cluster, DEVICE, Change::Add(1));

@@ -397,8 +397,8 @@ fn a_wait_backs_off_while_its_member_is_silent() {
 
     assert_eq!(asked_ms[..3], [0, 200, 600]);
     // The member now counts as out of range, and the pauses have a jitter.
-    for (pair, pause_ms) in asked_ms[2..].windows(2).zip([800, 1_600, 3_200, 6_400, 8_000, 8_000]) {
-        assert!((pair[1] - pair[0]).abs_diff(pause_ms) <= pause_ms / 4, "{asked_ms:?}");
+    for ([earlier, later], pause_ms) in asked_ms[2..].array_windows().zip([800, 1_600, 3_200, 6_400, 8_000, 8_000]) {
+        assert!((later - earlier).abs_diff(pause_ms) <= pause_ms / 4, "{asked_ms:?}");
     }
 }
 

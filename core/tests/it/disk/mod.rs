@@ -3,6 +3,7 @@
 mod records;
 mod schedules;
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rumormill_core::storage::{Heap, Limits};
@@ -219,10 +220,10 @@ fn the_log_stays_within_a_multiple_of_the_state() {
     }
 
     assert!(max < 40_000, "{max} bytes");
-    assert!(matches!(
+    assert_matches!(
         Member::poll_transmit(node.member_mut().unwrap(), at(0), &mut Vec::new()),
         Ok(None | Some(Transmit::Reply))
-    ));
+    );
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn inflated_incarnations_trigger_bumps_with_backoff() {
             }
         }
 
-        let pauses: Vec<u64> = taken.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        let pauses: Vec<u64> = taken.array_windows().map(|[earlier, later]| later - earlier).collect();
         assert_eq!(pauses[..9], [1, 2, 4, 8, 16, 32, 64, 128, 256], "{strategy:?}");
         assert!(pauses[9..].iter().all(|pause| (300..=301).contains(pause)), "{strategy:?}: {pauses:?}");
         // After the first ten bumps there are twelve per hour. With 2,048 rows, the unreserved half lasts more than

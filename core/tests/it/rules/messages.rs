@@ -1,5 +1,7 @@
 //! Outgoing messages: truncation, contents and acknowledgements.
 
+use std::assert_matches;
+
 use super::*;
 
 // Truncated messages.
@@ -71,7 +73,7 @@ fn a_burst_is_followed_by_single_messages() {
 
     let pushes: Vec<_> = one.sent[before..].iter().flat_map(|sent| covered(sent, "n1@1")).collect();
     // The first message has the first value, and the second one has as many of the others as fit.
-    assert!(matches!(pushes[..], [(1_000, 1_001), (1_001, 1_002..1_300)]), "{pushes:?}");
+    assert_matches!(pushes[..], [(1_000, 1_001), (1_001, 1_002..1_300)], "{pushes:?}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl Sent {
 
     /// The chunks of entries as text; empty if there are none.
     pub(crate) fn data(&self) -> String {
-        self.body.get("data").map_or_else(String::new, Json::to_string)
+        self.body.get("data").map_or_default(Json::to_string)
     }
 }
 

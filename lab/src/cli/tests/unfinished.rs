@@ -76,7 +76,7 @@ fn generators_have_the_mix_and_the_keys_of_maelstrom() {
     // Keys are so skewed that a third of the steps have the key of the previous one.
     let micros = history("txn-rw-register").flat_map(|op| op["value"].as_array().unwrap().clone());
     let keys: Vec<_> = micros.map(|micro| micro["read"][0].as_u64().or(micro["write"][0].as_u64())).collect();
-    assert_third(keys.windows(2).map(|pair| pair[0] == pair[1]).collect());
+    assert_third(keys.array_windows().map(|[earlier, later]| earlier == later).collect());
 }
 
 #[test]

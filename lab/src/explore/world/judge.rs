@@ -161,7 +161,7 @@ impl<S: Application> World<S> {
         let epoch = self.snapshots[at].own.epoch;
         let own = self.writes_where(|write| write.is_in_row(at, epoch));
         let lost = self.lost(&self.snapshots[at], self.held_by(&before.contents).intersection(own));
-        if lost.is_empty() { Ok(()) } else { Err(Violation::NotKept { node: at, what: self.names(lost) }) }
+        lost.is_empty().ok_or_else(|| Violation::NotKept { node: at, what: self.names(lost) })
     }
 
     /// The writes that satisfy a predicate.

@@ -200,7 +200,7 @@ fn opening(run: &Run<'_>, subject: Option<&Diagnostic>, highlight: Option<&Examp
         .slowest
         .first()
         .and_then(|slow| slow_value(run.history, run.trace, slow.value, slow.last_node, 0.0));
-    highlight.cloned().or(route).map(|example| (example.text, example.evidence)).unwrap_or_default()
+    highlight.cloned().or(route).map_or_default(|example| (example.text, example.evidence))
 }
 
 /// A warning needs its messages only to support a cause.

@@ -147,7 +147,7 @@ impl<'a> Picture<'a> {
     /// The lines and symbols that occur, each with its meaning.
     fn legend_keys(&self) -> Vec<(Key, String)> {
         let has_arrow = |part| self.scene.arrows.iter().any(|arrow| arrow.part == part);
-        let value = self.focus.value.map(|value| value.to_string()).unwrap_or_default();
+        let value = self.focus.value.map_or_default(|value| value.to_string());
         let mut keys = Vec::new();
 
         if self.focus.value.is_none() {

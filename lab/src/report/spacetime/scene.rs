@@ -243,7 +243,7 @@ fn arrows(run: &Run<'_>, focus: &Focus, seen: &[Observed], nodes: &[usize], note
 
 fn arrow(run: &Run<'_>, focus: &Focus, seen: &Observed, nodes: &[usize]) -> Option<Arrow> {
     let message = &seen.message;
-    let took = seen.ended_us.map(|at_us| ms((at_us - message.sent_us) as f64 / 1000.0)).unwrap_or_default();
+    let took = seen.ended_us.map_or_default(|at_us| ms((at_us - message.sent_us) as f64 / 1000.0));
     let end = match seen.end {
         End::Arrived => format!("arrived after {took}"),
         End::ToDead => format!("arrived after {took}, when the node was dead"),

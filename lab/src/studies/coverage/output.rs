@@ -35,7 +35,7 @@ pub(crate) fn csv(groups: &[Group]) -> String {
         .to_owned();
     for group in groups {
         let nodes = group.nodes as f64;
-        let mean = |spread: Option<Spread>| spread.map_or_else(String::new, |spread| spread.mean.to_string());
+        let mean = |spread: Option<Spread>| spread.map_or_default(|spread| spread.mean.to_string());
         let share = group.spread(Spreading::share);
 
         // Writing to a string cannot fail. Statistics that were not measured are empty.
@@ -52,7 +52,7 @@ pub(crate) fn csv(groups: &[Group]) -> String {
 
         let all = group.spread(|run| run.all_us().map(|us| us as f64 / 1e6));
         let silent = group.of_whole(|whole| whole.silent_us.map(|us| us as f64 / 1e6));
-        let worst = |spread: Option<Spread>| spread.map_or_else(String::new, |spread| spread.max.to_string());
+        let worst = |spread: Option<Spread>| spread.map_or_default(|spread| spread.max.to_string());
         let _ = writeln!(
             out,
             ",{},{},{},{},{},{},{},{}",

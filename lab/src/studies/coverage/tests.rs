@@ -52,7 +52,11 @@ fn each_reached_node_pushes_once() {
     // The last nodes to receive it find few peers that are not known to have it.
     assert!((290 * reached / 100..=3 * reached).contains(&run.messages), "seed 1: {}, {reached}", run.messages);
     assert_eq!(run.reached[0], 1);
-    assert!(run.reached[1] == 4 && run.reached.windows(2).all(|pair| pair[0] < pair[1]), "{:?}", run.reached);
+    assert!(
+        run.reached[1] == 4 && run.reached.array_windows().all(|[earlier, later]| earlier < later),
+        "{:?}",
+        run.reached
+    );
 }
 
 #[test]

@@ -91,7 +91,7 @@ fn verdict(run: &Observation, word: &str) -> String {
     }
 
     let link = if cost.per_op < MESSAGES_PER_OP_LIMIT { "but" } else { "and" };
-    let advice = cheaper::advise(&run.settings).map(|advice| format!(" {advice}")).unwrap_or_default();
+    let advice = cheaper::advise(&run.settings).map_or_default(|advice| format!(" {advice}"));
     format!(
         "{answer}, {link} {} per broadcast, as gossip_stats counts. Every value reached every node. To send fewer, \
          batch values over a longer interval or through one node.{advice}",

@@ -301,7 +301,7 @@ fn converged_writes(run: &Observation) -> Vec<Converged<'_>> {
     for write in run.samples("bench_write") {
         let rounds = &equal[key(write)];
         let round = rounds.get(rounds.partition_point(|round| round[0].sent_us <= write.answered_us));
-        writes.push(Converged { write, round: round.map_or_else(Vec::new, |round| round.to_vec()) });
+        writes.push(Converged { write, round: round.map_or_default(|round| round.to_vec()) });
     }
     writes
 }

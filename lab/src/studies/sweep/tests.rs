@@ -75,7 +75,7 @@ fn statistics_are_consistent() {
 
         let reached: Vec<f64> = point.coverage_ms.iter().map(|ms| ms.unwrap()).collect();
         assert_eq!(reached.len(), 5);
-        assert!(reached[0] == 0.0 && reached.windows(2).all(|pair| pair[0] <= pair[1]), "{reached:?}");
+        assert!(reached[0] == 0.0 && reached.array_windows().all(|[earlier, later]| earlier <= later), "{reached:?}");
 
         // Little's law: a read misses the writes made during the time that a value takes to reach a node.
         assert!(point.lacking.unwrap().mean < 10.0 * (max.max / 1e3) + 1.0);

@@ -165,11 +165,11 @@ impl SumRanges {
     /// The range of the increments up to and including this time.
     pub(super) fn until(&self, until_us: Micros) -> SumRange {
         let count = self.0.partition_point(|(at_us, _)| *at_us <= until_us);
-        self.0[..count].last().map(|(_, range)| *range).unwrap_or_default()
+        self.0[..count].last().map_or_default(|(_, range)| *range)
     }
 
     pub(super) fn before(&self, at_us: Micros) -> SumRange {
-        at_us.checked_sub(1).map(|until_us| self.until(until_us)).unwrap_or_default()
+        at_us.checked_sub(1).map_or_default(|until_us| self.until(until_us))
     }
 }
 

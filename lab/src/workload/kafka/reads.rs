@@ -133,7 +133,7 @@ fn check_successes(records: &Records<'_>, found: &mut Found) {
         let all = || ops().filter(|op| is_kind(&op.call)).filter(is_sent);
         if all().count() > few && all().all(|op| op.answer().is_none()) {
             let failure = found.invalid("stats", format!("stats: no `{name}` succeeded."));
-            failure.explain(all().next().map(|op| records.view.explain_failure(op)).unwrap_or_default());
+            failure.explain(all().next().map_or_default(|op| records.view.explain_failure(op)));
             // In Maelstrom, this request is part of `assign`, and the final `assign` succeeds without it.
             if all().all(|op| matches!(op.call, Call::Committed(_))) {
                 failure.lab_only().wrong_results(format!("no `{name}` succeeded"));

@@ -340,7 +340,7 @@ fn check_timestamps_distinct(view: &View<'_>, found: &mut Found) {
     }
 
     // `check_timestamps_advance` covers writes that do not overlap.
-    let overlap = |ops: &[&Op]| ops.windows(2).any(|pair| pair[1].invoked_us <= pair[0].completed_us);
+    let overlap = |ops: &[&Op]| ops.array_windows().any(|[earlier, later]| later.invoked_us <= earlier.completed_us);
     let twice = given.into_iter().filter(|(_, ops)| overlap(ops));
     let twice: Vec<Example> = twice
         .map(|((node, _, stamp), ops)| {

@@ -181,7 +181,7 @@ impl Sets {
         }
 
         unknown_values.sort_unstable();
-        let repeated = unknown_values.windows(2).filter(|pair| pair[0] == pair[1]);
+        let repeated = unknown_values.array_windows().filter(|[earlier, later]| earlier == later);
         self.repeated.extend(repeated.map(|pair| (read, pair[0])));
         unknown_values.dedup();
         self.unknown_values.extend(unknown_values.into_iter().map(|value| (read, value)));

@@ -77,7 +77,7 @@ fn needs_password(refusal: &Refusal) -> bool {
 /// A section of `INFO`, which is empty if the source refuses the command.
 async fn info(connection: &mut Connection, section: &str) -> io::Result<String> {
     let strings = connection.call(&[b"INFO", section.as_bytes()]).await?.unwrap_or_default();
-    Ok(String::from_utf8_lossy(&strings.concat()).into_owned())
+    Ok(String::from_utf8_lossy_owned(strings.concat()))
 }
 
 /// The writes to all databases since the source last saved them, if it reports that.

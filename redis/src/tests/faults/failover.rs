@@ -1,5 +1,6 @@
 //! `--redis-primary majority` keeps every acknowledged write, and needs an operator only if a majority is gone.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::FutureExt as _;
@@ -535,7 +536,7 @@ fn a_primary_whose_disk_makes_no_progress_is_replaced_and_not_ready() {
     std::fs::create_dir(&file).unwrap();
 
     world.until(10, |world| world.primaries().iter().any(|at| *at != old));
-    assert!(matches!(world.node(old).handle.status().readiness(), Err(NotReady::NotVoting(_))));
+    assert_matches!(world.node(old).handle.status().readiness(), Err(NotReady::NotVoting(_)));
     assert_eq!(world.ask((old + 1) % 3, "INCR n"), ":1");
 
     std::fs::remove_dir(file).unwrap();

@@ -1,5 +1,7 @@
 //! With `--redis-primary majority`, a leave that succeeds does not stop writes.
 
+use std::assert_matches;
+
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use rumormill_cluster::test_support::log::Log;
 use rumormill_cluster::test_support::{Error, Op, PrimaryMode, Shutdown};
@@ -132,6 +134,6 @@ fn a_library_member_whose_leave_is_refused_stops_in_time_and_remains_a_member() 
     world.crash(1);
 
     let results = world.shut_down(&[2]);
-    assert!(matches!(&results[0], Err(Error::LeaveRefused(why)) if why.contains("remove n2")), "{results:?}");
+    assert_matches!(&results[0], Err(Error::LeaveRefused(why)) if why.contains("remove n2"), "{results:?}");
     assert_eq!(world.node(0).members(), ["n1", "n2", "n3"]);
 }

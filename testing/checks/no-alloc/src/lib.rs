@@ -229,7 +229,7 @@ fn deliver<A: Application, B: Application>(
         Some(Transmit::Gossip(_)) => {
             report.gossip += 1;
             report.lines += 1;
-            let line = sink.strip_suffix(b"\n").unwrap_or(sink);
+            let line = sink.trim_suffix(b"\n");
             to.handle_line(now, line).map_err(|_| Failure::LineRejected)?;
         }
     }

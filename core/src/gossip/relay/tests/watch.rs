@@ -185,13 +185,13 @@ fn a_root_probes_suspects_in_turn_with_backoff() {
         assert_eq!(!soon.is_empty(), probes, "{off:?}");
         if probes {
             assert!((2..=5).contains(&soon.len()), "{soon:?}");
-            assert!(soon.windows(2).all(|pair| pair[0].to != pair[1].to), "{soon:?}");
+            assert!(soon.array_windows().all(|[earlier, later]| earlier.to != later.to), "{soon:?}");
 
             bench.run(100_000);
             let late = pauses(&asking(&bench.run(300_000), Want::Reply));
             assert!(late.iter().all(|pause| (22_500..=37_500).contains(pause)), "{late:?}");
             assert!(
-                late.windows(2).any(|pair| pair[0].abs_diff(pair[1]) > 500),
+                late.array_windows().any(|[earlier, later]| earlier.abs_diff(*later) > 500),
                 "the probe intervals should be jittered: {late:?}"
             );
         }

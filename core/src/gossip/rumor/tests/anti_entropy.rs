@@ -150,7 +150,9 @@ fn digest_exchanges_back_off_while_idle() {
     let mut bench = bench(9, &[]);
     bench.write();
     answered_questions(&mut bench, 80);
-    let pauses = |asked: &[Message]| -> Vec<u64> { times(asked).windows(2).map(|pair| pair[1] - pair[0]).collect() };
+    let pauses = |asked: &[Message]| -> Vec<u64> {
+        times(asked).array_windows().map(|[earlier, later]| later - earlier).collect()
+    };
     let after_80_s = pauses(&answered_questions(&mut bench, 80));
     assert!(after_80_s.iter().all(|pause| (7_500..=25_000).contains(pause)), "{after_80_s:?}");
     answered_questions(&mut bench, 1_000);
@@ -259,9 +261,9 @@ fn the_pause_between_probes_is_a_quarter_of_the_search_from_1_s_to_30_s() {
     bench.write();
     let asked = times(&questions(bench.run(300_000)));
     assert_eq!(asked[0], 1_000);
-    for pair in asked.windows(2) {
-        let pause = (pair[0] / 4).clamp(1_000, 30_000);
-        assert!((pause - pause / 4..=pause + pause / 4).contains(&(pair[1] - pair[0])), "{asked:?}");
+    for [earlier, later] in asked.array_windows() {
+        let pause = (earlier / 4).clamp(1_000, 30_000);
+        assert!((pause - pause / 4..=pause + pause / 4).contains(&(later - earlier)), "{asked:?}");
     }
 }
 

@@ -275,7 +275,7 @@ impl<S: Storage> LwwMap<S> {
         }
 
         // An overwrite of the same size changes only the fingerprint.
-        let old = old.map(|old| old.contribution).unwrap_or_default();
+        let old = old.map_or_default(|old| old.contribution);
         if old.usage == contribution.usage && old.is_tombstone == contribution.is_tombstone {
             editor.packed.add_term(generation, contribution.share.term.wrapping_sub(old.share.term));
         } else {
@@ -383,7 +383,7 @@ impl<S: Storage> LwwMap<S> {
         };
 
         // The value is copied, because its page is about to change.
-        let bytes = value.map(|value| value.pieces().concat()).unwrap_or_default();
+        let bytes = value.map_or_default(|value| value.pieces().concat());
         let value = value.map(|value| match value {
             Raw::Int(int) => Raw::Int(int),
             Raw::Text(_) => Raw::Text(&bytes),

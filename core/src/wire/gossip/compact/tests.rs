@@ -1,5 +1,7 @@
 //! Tests of ranked names, size bounds and corrupt messages. The parent module tests that both encodings are equivalent.
 
+use core::assert_matches;
+
 use proptest::prelude::*;
 use std::vec::Vec;
 
@@ -81,7 +83,7 @@ fn incarnations_in_the_view_are_omitted() {
 
     let mut data = read.lists.data().expect("the message has an entry");
     assert_eq!(data.chunk(), Some((RowName::Rank(0, None), 0)));
-    assert!(matches!(data.item(), Some(Item::Int(-42))));
+    assert_matches!(data.item(), Some(Item::Int(-42)));
     assert!(data.item().is_none());
     assert!(data.chunk().is_none());
 }

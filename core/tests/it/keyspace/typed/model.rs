@@ -3,6 +3,7 @@
 //! Each four bytes of input are a step: a command, a pause, a restart, or the arrival of a concurrent generation in the
 //! encoding of version 0.1.2. The store is small, so that dead entries are evicted and some writes are refused.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
@@ -105,7 +106,7 @@ impl History {
         let joins = |newer: &Generation, older: &Generation| {
             !newer.is_root && newer.kind == older.kind && (!older.is_root || is_summand(older))
         };
-        let joined = self.generations.windows(2).take_while(|pair| joins(&pair[0], &pair[1])).count();
+        let joined = self.generations.array_windows().take_while(|[earlier, later]| joins(earlier, later)).count();
         self.generations.truncate(1 + joined);
     }
 
@@ -510,7 +511,7 @@ impl Run {
 
             match receipt {
                 Ok(_) => *model = changed,
-                Err(error) => assert!(matches!(error.kind(), OperationErrorKind::Full(_)), "{error}"),
+                Err(error) => assert_matches!(error.kind(), OperationErrorKind::Full(_), "{error}"),
             }
         });
     }

@@ -1,5 +1,7 @@
 //! One node behaves like a plain map of typed values, whatever waits for its disk.
 
+use std::assert_matches;
+
 use rumormill_core::{OperationErrorKind, ServiceApi as _};
 
 use super::*;
@@ -176,10 +178,10 @@ fn a_transaction_that_does_not_fit_or_aborts_writes_nothing() {
         sim.send(0, "hset k a 1 b 2");
 
         let error = sim.try_run(0, "set other x & hset k a 9 c 3 d 4 e 5").unwrap_err();
-        assert!(matches!(error.kind(), OperationErrorKind::Full(_)), "{error}");
+        assert_matches!(error.kind(), OperationErrorKind::Full(_), "{error}");
 
         let error = sim.try_run(0, &format!("set other x & hset k a {}", "v".repeat(2 << 20))).unwrap_err();
-        assert!(matches!(error.kind(), OperationErrorKind::TooLong { .. } | OperationErrorKind::Full(_)), "{error}");
+        assert_matches!(error.kind(), OperationErrorKind::TooLong { .. } | OperationErrorKind::Full(_), "{error}");
 
         let (reply, receipt) = sim.with_member(0, |member, now| {
             member.transact(now, |transaction| {

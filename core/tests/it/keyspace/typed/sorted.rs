@@ -22,7 +22,7 @@ impl Sim {
                     command(tx, line);
                 }
 
-                let members = tx.get(&key("z")).map(|found| found.scores()).unwrap_or_default();
+                let members = tx.get(&key("z")).map_or_default(|found| found.scores());
                 let mut expected: Vec<_> =
                     members.iter().map(|(name, score)| (*score, name.to_bytes().to_vec())).collect();
                 expected.sort_by(|one, other| one.partial_cmp(other).unwrap());
