@@ -86,8 +86,8 @@ class FleetMember(Program):
 class LibraryMember(Program):
     """A library node that joins all other `addresses`. It is diskless without a `folder`."""
 
-    def __init__(self, programs: Path, folder: Path | None, name: str, addresses: dict[str, str], **options: str):
-        options |= {"name": name, "listen": addresses[name], "join": ",".join(joins(name, addresses))}
+    def __init__(self, programs: Path, folder: Path | None, name: str, addresses: dict[str, str]):
+        options = {"name": name, "listen": addresses[name], "join": ",".join(joins(name, addresses))}
         options["data_dir"] = str(folder or "")
         variables = {f"RUMORMILL_{option.upper()}": value for option, value in options.items() if value}
         super().__init__(name, [programs / "checks/library"], variables)
@@ -99,10 +99,9 @@ class LibraryMember(Program):
 class ServiceMember(Service, Member):
     """Like `LibraryMember`. Its client waits for `/ready` before the first write."""
 
-    def __init__(self, programs: Path, folder: Path | None, name: str, addresses: dict[str, str], **options: str):
+    def __init__(self, programs: Path, folder: Path | None, name: str, addresses: dict[str, str]):
         self.is_ready = False
-        given = [f"--{option.replace('_', '-')}={value}" for option, value in options.items()]
-        given += [f"--join={join}" for join in joins(name, addresses)]
+        given = [f"--join={join}" for join in joins(name, addresses)]
         super().__init__(programs / "rumormill-net", folder, name, addresses[name], given)
 
     def join(self) -> None:

@@ -1,6 +1,5 @@
 """Nodes that a check has started, and how it asks them: a process on stdin and stdout, and a service on loopback."""
 
-import functools
 import http.client
 import itertools
 import json
@@ -117,9 +116,7 @@ class Service(Node):
     def __init__(self, program, directory, name, address, options=()):
         self.program, self.directory, self.address = program, directory, address
         self.port = free_ports(1)[0]
-        # Version 0.1.12 takes `off` for a path, and is diskless without the option.
-        no_disk = [] if is_released(program) else ["--data-dir", "off"]
-        command = [program, *(["--data-dir", directory] if directory else no_disk), "--name", name, "--listen", address]
+        command = [program, "--data-dir", directory or "off", "--name", name, "--listen", address]
         # A node without seeds is the first of its cluster, or has its data.
         has_seeds = any(str(option).startswith("--join") for option in options)
         variables = {} if has_seeds else {"RUMORMILL_EXPECT_MEMBERS": "1"}
@@ -154,12 +151,6 @@ class Service(Node):
         if status != 200:
             raise self.failed(f"answers {status} {text} to {line.decode()}")
         return json.loads(text)["body"]
-
-
-@functools.cache
-def is_released(program):
-    """Whether a service is of version 0.1.12 or earlier."""
-    return subprocess.check_output([program, "--version"], text=True).split()[1].startswith("0.1.")
 
 
 def free_ports(count):

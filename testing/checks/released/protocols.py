@@ -1,11 +1,10 @@
-"""Members that cannot share a cluster, because one has the plain map or level 1 and the other the keyspace.
+"""Nodes that cannot share a cluster, because one has the plain map and the other the keyspace.
 
-They must not diverge silently: this checkout has to report the upgrade step.
+They must not diverge silently: a node of this checkout has to name the option that differs.
 """
 
 import json
 import queue
-import subprocess
 import tempfile
 import threading
 from collections.abc import Sequence
@@ -16,12 +15,7 @@ from typing import Any
 import data
 from conversion import KEYSPACE
 from http_upgrade import wait_until
-from members import Contents, free_addresses
-from nodes import PATIENCE_S, SECRET, Failed, Node, Process, Service
-from rolling import Kind
-
-# The step is to switch with the last release that has feature levels.
-STEP = ["feature-level", "0.1.12"]
+from nodes import PATIENCE_S, Failed, Node, Process
 
 
 class LinkedProcess(Process):
@@ -69,54 +63,8 @@ def wait_for_line(node: Node, words: list[str]) -> None:
         raise node.failed(str(why)) from None
 
 
-def check_option(ours: Path) -> None:
-    """The service accepts only the level that it has."""
-    program, address = ours / "rumormill-net", free_addresses(["n1"])["n1"]
-    for level in [0, 1]:
-        command = [str(program), f"--feature-level={level}", f"--listen={address}", f"--http={address}"]
-        environment = {"RUMORMILL_SECRET": SECRET}
-        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE_S)
-        if done.returncode == 0 or not has_line(done.stderr, STEP):
-            raise Failed(f"--feature-level={level} exits with {done.returncode}, and prints: {done.stderr}")
-    with Service(program, None, "n1", address, KEYSPACE) as node:
-        data.do(node, type="write", key="lamp", value="on")
-
-
-def check_held_cluster(kind: Kind, level: int, is_holder_down: bool, ours: Path, theirs: Path) -> None:
-    """One released member holds the cluster at a level. An upgraded member reports the step, and the step works."""
-    with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="released-")))
-        addresses = free_addresses(["n1", "n2", "n3"])
-
-        def start(name: str, programs: Path, **options: str) -> Any:
-            known = {other: addresses[other] for other in ["n1", name]}
-            return stack.enter_context(kind(programs, folder, name, known, **options))
-
-        contents, holder = Contents(), start("n1", theirs, feature_level=str(level))
-        others = [start("n2", theirs), start("n3", theirs)]
-        for node in [holder, *others]:
-            contents.put(node, node.name, "before the upgrade")
-        contents.wait_for([holder, *others], "before the upgrade")
-
-        others.pop().kill()
-        if is_holder_down:
-            holder.kill()
-        upgraded = start("n3", ours)
-        wait_for_line(upgraded, STEP)
-        contents.put(others[0], "meanwhile", "at the held level")
-        contents.wait_for(others if is_holder_down else [holder, *others], "beside an upgraded member")
-
-        holder.kill()
-        nodes = [start("n1", theirs), *others, upgraded]
-        for node in nodes:
-            contents.write(node)
-        contents.wait_for(nodes, "after the step")
-
-
 def check_mixed_nodes(ours: Path, theirs: Path) -> None:
-    """Each node of this checkout must name the option that differs."""
     pairs = [[(ours, []), (ours, KEYSPACE)], [(theirs, []), (ours, KEYSPACE)]]
-    pairs.append([(theirs, ["--feature-level", "1"]), (ours, KEYSPACE)])
     for pair in pairs:
         with ExitStack() as stack:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="released-")))

@@ -133,13 +133,13 @@ class RedisService(Service):
 
 
 class ForwardingService(RedisService):
-    """A node with `--redis-primary majority`, whose client reconnects when the primary changes.
+    """A node in the default mode, whose client reconnects when the primary changes.
 
     The client resends all its commands, so at most one of them may write while a change is possible. A planned change
     answers every command that has run, and the model detects one that ran twice.
     """
 
-    MODE_OPTIONS: Sequence[str] = ["--redis-primary=majority"]
+    MODE_OPTIONS: Sequence[str] = []
 
     def run(self, database: int, commands: Sequence[Command]) -> list[Any]:
         end = time.monotonic() + PATIENCE_S
@@ -155,12 +155,6 @@ class ForwardingService(RedisService):
         if self.replies.peek()[:8] in (b"", b"-LOADING"):
             raise ConnectionResetError
         return super().read(command)
-
-
-class DefaultService(ForwardingService):
-    """A node without `--redis-primary`, which has a primary unless it is of version 0.1.12."""
-
-    MODE_OPTIONS: Sequence[str] = []
 
 
 def wait_for_voters(nodes: Sequence[RedisService]) -> None:

@@ -69,7 +69,7 @@ def check_fleet(ours: Path, theirs: Path) -> None:
 
 
 @contextmanager
-def cluster_of(kind: Kind, has_disks: bool, **options: str) -> Iterator[Cluster]:
+def cluster_of(kind: Kind, has_disks: bool) -> Iterator[Cluster]:
     """A cluster without members. The first one founds it, and each later one joins all that have ever started."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="released-"))) if has_disks else None
@@ -77,13 +77,13 @@ def cluster_of(kind: Kind, has_disks: bool, **options: str) -> Iterator[Cluster]
 
         def launch(name: str, programs: Path) -> Member:
             addresses.setdefault(name, free_addresses([name])[name])
-            return stack.enter_context(kind(programs, folder, name, addresses, **options))
+            return stack.enter_context(kind(programs, folder, name, addresses))
 
         yield Cluster(launch)
 
 
 def roll(kind: Kind, ours: Path, theirs: Path, has_disks: bool) -> None:
-    """Each released member also restarts beside upgraded ones. Without a disk, it then starts with the plain map."""
+    """Each released member also restarts beside upgraded ones."""
     with cluster_of(kind, has_disks) as cluster:
         for name in NAMES:
             cluster.start(name, theirs)
@@ -100,26 +100,13 @@ def check_diskless(kind: Kind, ours: Path, theirs: Path) -> None:
 
 
 def check_new(kind: Kind, ours: Path, theirs: Path) -> None:
-    """Members of both versions start together. A released member has the plain map until it has met all others."""
+    """Members of both versions start together."""
     for versions in [[theirs, ours, theirs], [ours, theirs, theirs], [theirs, theirs, ours]]:
         with cluster_of(kind, has_disks=False) as cluster:
             for name, programs in zip(NAMES, versions, strict=True):
                 cluster.start(name, programs)
             cluster.write()
             cluster.compare("in a new cluster")
-
-
-def check_empty(kind: Kind, ours: Path, theirs: Path) -> None:
-    """A released member that is alone and empty has the plain map, also in its directory."""
-    for is_upgraded_alone in [False, True]:
-        with cluster_of(kind, has_disks=True) as cluster:
-            cluster.start("n1", theirs)
-            cluster.members["n1"].wait_until_ready()
-            if is_upgraded_alone:
-                cluster.kill("n1")
-                cluster.start("n1", ours)
-            cluster.start("n2", theirs if is_upgraded_alone else ours)
-            cluster.replace("n1", ours, has_disk=True)
 
 
 def check_all_restart(kind: Kind, ours: Path, theirs: Path) -> None:
@@ -141,6 +128,5 @@ CLUSTER_CHECKS = {
     "with disks": check_with_disks,
     "diskless": check_diskless,
     "new": check_new,
-    "empty": check_empty,
     "all restart without disks": check_all_restart,
 }
