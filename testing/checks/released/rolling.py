@@ -1,4 +1,4 @@
-"""Upgrades of a fleet, and rolling ones of services and library nodes with default options. All members write."""
+"""Rolling upgrades of a fleet, and of services and library nodes with default options. All running members write."""
 
 import tempfile
 from collections.abc import Callable, Iterator
@@ -47,25 +47,18 @@ class Cluster:
         self.compare(f"after {name} was replaced with {programs}")
 
 
-def check_fleet(ours: Path, theirs: Path) -> None:
-    """The versions cannot open each other's frames, so the fleet switches together, and later back."""
+def check_fleet(ours: Path, theirs: Path, is_gateway_first: bool) -> None:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="released-")))
-        names = [*BOARDS, GATEWAY]
+        names = [GATEWAY, *BOARDS] if is_gateway_first else [*BOARDS, GATEWAY]
         addresses = free_addresses(names)
         fleet = Cluster(lambda name, programs: stack.enter_context(FleetMember(programs, folder, name, addresses)))
+        for name in names:
+            fleet.start(name, theirs)
 
-        for programs in [theirs, ours, theirs]:
-            for name in names:
-                fleet.start(name, programs)
-            fleet.write()
-            fleet.compare(f"after the fleet has started with {programs}")
-
-            # Without the gateway, a board can be switched off with writes that only its flash has.
-            fleet.kill(GATEWAY)
-            for name in BOARDS:
-                fleet.write()
-                fleet.kill(name)
+        for name in names:
+            fleet.replace(name, ours, has_disk=name != GATEWAY)
+        fleet.replace("b1", theirs, has_disk=True)
 
 
 @contextmanager
