@@ -50,24 +50,28 @@ def check_directory(folder: Path, ours: Path, theirs: Path) -> None:
 
 
 def check_ttls(program: str, ours: Path, theirs: Path) -> None:
-    """A key that the plain map has stored with a TTL must expire after the conversion, and not early."""
+    """A key that the plain map has stored with a TTL must expire after the conversion, and not early.
+
+    Only the node still writes the plain map. A service has the same log, and converts it without an option.
+    """
     with tempfile.TemporaryDirectory(prefix="released-") as folder:
         address = free_addresses(["n1"])["n1"]
 
-        def start(programs: Path, options: list[str]) -> Process | Service:
+        def start() -> Process | Service:
             if program == "rumormill":
-                return Process(programs / program, folder, "n1", ["n1"], options)
-            return Service(programs / program, folder, "n1", address, options)
+                return Process(ours / program, folder, "n1", ["n1"], KEYSPACE)
+            return Service(ours / program, folder, "n1", address)
 
-        with start(theirs, ["--feature-level", "0"]) as node:
+        node: Process | Service
+        with Process(theirs / "rumormill", folder, "n1", ["n1"], ["--feature-level", "0"]) as node:
             data.do(node, type="kv_write", key="lease", value="held", ttl=3_600)
             written = time.monotonic()
             data.do(node, type="kv_write", key="brief", value="held", ttl=TTL_S)
 
         # The second start reads the deadline that the conversion has written.
-        with start(ours, KEYSPACE) as node:
+        with start() as node:
             data.do(node, type="write", key="converted", value=1)
-        with start(ours, KEYSPACE) as node:
+        with start() as node:
             data.wait_for(node, {"type": "kv_read", "key": "brief"}, {"code": data.KEY_NOT_FOUND})
             if (age_s := time.monotonic() - written) < TTL_S - SLACK_S:
                 raise node.failed(f"has expired a key with a TTL of {TTL_S} s after {age_s:.1f} s")

@@ -175,6 +175,9 @@ def record(folder, start, programs, questions=QUESTIONS):
 def recorded(folder):
     """How the nodes of a cluster are started, and the questions with their answers."""
     start, *answers = map(json.loads, (folder / "shows").read_text().splitlines())
+    # The changelog's step for a level that no longer exists.
+    if start["options"] == ["--feature-level", "1"]:
+        start["options"] = ["--feature-level", "2"]
     return start, answers
 
 
