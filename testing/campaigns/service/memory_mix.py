@@ -8,16 +8,13 @@ import json
 import random
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "comparison/redis"))
-
-from client import Client, ErrorReply, Failure, encode  # type: ignore[import-not-found]
+from resp import Client, ErrorReply, encode
 
 BOARDS, PAGE = 4, "p" * 4000
 STALL_S = 4
@@ -37,9 +34,7 @@ class Target:
 
     def redis(self, *commands: tuple[str | bytes, ...]) -> None:
         with Client(self.redis_port) as client:
-            client.socket.sendall(b"".join(encode(*command) for command in commands))
-            for _ in commands:
-                client.read_reply()
+            client.call_all(commands)
 
     def http(self, method: str, path: str, body: str | None = None) -> None:
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=60)) as connection:
@@ -112,7 +107,7 @@ def broadcast(node: Target) -> None:
             subscriber.call("SUBSCRIBE", "results")
         node.redis(("PUBLISH", "results", node.value))
         for subscriber in subscribers:
-            subscriber.read_reply()
+            subscriber.read().value()
 
 
 def write_long_names(node: Target) -> None:
@@ -171,7 +166,7 @@ def run(nodes: list[Target], seconds: float) -> str:
             try:
                 CLIENTS[kind](node)
                 outcomes[kind].append(True)
-            except (Failure, OSError, http.client.HTTPException):
+            except (ErrorReply, OSError, http.client.HTTPException):
                 outcomes[kind].append(False)
 
     with ThreadPoolExecutor(len(nodes) * len(CLIENTS)) as threads:

@@ -8,6 +8,7 @@ Moved files do not count as added. The pinned tools are installed into target/ o
 """
 
 import argparse
+import os
 import subprocess
 import sys
 import venv
@@ -17,6 +18,8 @@ ROOT = Path(__file__).resolve().parents[3]
 BASE = (ROOT / "testing/checks/released/0.1.1/commit").read_text().strip()
 REQUIREMENTS = ["ruff==0.17.9", "mypy==2.5.0"]
 TOOLS = ROOT / "target/python-tools"
+# Scripts add this folder to `sys.path`.
+HARNESS = ROOT / "testing/harness"
 
 
 def git_paths(*arguments: str) -> list[Path]:
@@ -53,7 +56,8 @@ def install() -> None:
 
 
 def passes(*command: str | Path) -> bool:
-    return subprocess.run([TOOLS / "bin/python", "-m", *command], cwd=ROOT).returncode == 0
+    environment = os.environ | {"MYPYPATH": str(HARNESS)}
+    return subprocess.run([TOOLS / "bin/python", "-m", *command], cwd=ROOT, env=environment).returncode == 0
 
 
 def main() -> int:

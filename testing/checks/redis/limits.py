@@ -1,7 +1,6 @@
 """Compares long names and values, expiry within pipelines, and SCAN in scripts."""
 
 from collections.abc import Iterator
-from contextlib import closing
 from hashlib import sha1
 
 from commands import Command
@@ -84,7 +83,7 @@ def messages(port: int, excess: int) -> list[object]:
     channel, count = b"c" * (KIB + excess), 7 + 17 * excess
     names = [*(f"{at:0767}" for at in range(8000 + 400 * excess)), channel]
     patterns = [f"{at:062}*" for at in range(1024 + excess)]
-    with closing(Connection(port)) as publisher, closing(Connection(port)) as subscriber:
+    with Connection(port) as publisher, Connection(port) as subscriber:
         received: list[object] = []
         for subscription in (command("SUBSCRIBE", *names), command("PSUBSCRIBE", *patterns)):
             received += [subscriber.pipeline([subscription]), *(subscriber.read() for _ in subscription[2:])]
@@ -96,7 +95,7 @@ def messages(port: int, excess: int) -> list[object]:
 def compare_limits(redis_port: int, node_port: int, is_campaign: bool) -> list[str]:
     """Returns the differences."""
     differences = []
-    with closing(Connection(redis_port)) as redis, closing(Connection(node_port)) as node:
+    with Connection(redis_port) as redis, Connection(node_port) as node:
         slow = (slow_sizes(0), slow_sizes(1), removals()) if is_campaign else (slow_sizes(1),)
         for commands in (clock(), scans(), sizes(0), sizes(1), *slow):
             sent = [command("FLUSHALL"), *commands]

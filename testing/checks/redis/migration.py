@@ -4,7 +4,8 @@ import subprocess
 import sys
 
 from commands import Command
-from replies import Connection, Reply
+from replies import Connection
+from resp import Reply
 
 PASSWORD = "p@ss/w:rd"
 DATABASES = (b"0", b"15")
@@ -53,7 +54,7 @@ def contents(server: Connection) -> dict[tuple[bytes, bytes], tuple[Reply, int]]
     return found
 
 
-def check(program: str, redis: Connection, redis_port: int, node: Connection, http_port: int) -> None:
+def check(program: str, redis: Connection, redis_port: int, node: Connection, http_address: str) -> None:
     """Exits unless the node gets all keys but a list, which the import must name."""
     fill(redis)
     expected = contents(redis)
@@ -61,7 +62,7 @@ def check(program: str, redis: Connection, redis_port: int, node: Connection, ht
     for login in ("", f"ada:{PASSWORD}@"):
         node.pipeline([[b"FLUSHALL"]])
         url = f"redis://{login}127.0.0.1:{redis_port}"
-        command = [program, "ctl", "--node", f"127.0.0.1:{http_port}", "import", "--from", url]
+        command = [program, "ctl", "--node", http_address, "import", "--from", url]
         done = subprocess.run(command, capture_output=True, text=True, timeout=300)
         lines = [
             "warning: the source has keys that cannot be copied (lists: 1); job queues and other users of these types "

@@ -2,10 +2,11 @@
 
 import random
 import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 
 from commands import Command
-from replies import Connection, Reply
+from replies import Connection
+from resp import Reply
 
 CLIENTS = 3
 STEPS_PER_SEED = 120
@@ -57,7 +58,7 @@ def compare_pubsub(seed: int, redis_port: int, node_port: int) -> int:
     rng, sent = random.Random(seed), 0
     with ExitStack() as stack:
         ports = (redis_port, node_port)
-        clients = [[stack.enter_context(closing(Connection(port))) for port in ports] for _ in range(CLIENTS + 1)]
+        clients = [[stack.enter_context(Connection(port)) for port in ports] for _ in range(CLIENTS + 1)]
         for step in range(STEPS_PER_SEED):
             number = rng.randrange(CLIENTS + 1)
             publishing = (*TRANSACTIONS, *(template for template in TEMPLATES if "SUBSCRIBE" not in template))

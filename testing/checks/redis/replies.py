@@ -1,11 +1,8 @@
-"""Reads RESP2 and RESP3 replies with their types, and decides whether two replies are equivalent."""
-
-import socket
-from typing import Any, NamedTuple
+"""Collects scans, and decides whether two replies are equivalent."""
 
 from commands import FAR_FUTURE_S, Command
+from resp import Client, Reply
 
-TIMEOUT_S = 60
 SCAN_PAGES_MAX = 1000
 # Replies that Redis returns in no defined order, with the number of elements that belong together.
 UNORDERED = b"KEYS HKEYS HVALS SMEMBERS SUNION SINTER SDIFF SPOP SRANDMEMBER HRANDFIELD ZRANDMEMBER"
@@ -14,13 +11,6 @@ ITEM_WIDTHS = dict.fromkeys(UNORDERED.split(), 1) | {b"HGETALL": 2}
 SCAN_FORMS = {b"SCAN": (1, 1), b"SSCAN": (2, 1), b"HSCAN": (2, 2), b"ZSCAN": (2, 2)}
 # Replies that depend on the clock, with their units per second.
 TIME_UNITS = {b"TTL": 1, b"EXPIRETIME": 1, b"PTTL": 1000, b"PEXPIRETIME": 1000}
-
-
-class Reply(NamedTuple):
-    # The type byte of the protocol.
-    kind: str
-    # Bytes, or a list of replies.
-    content: Any
 
 
 def items(elements: list[Reply], width: int) -> list[tuple[Reply, ...]]:
@@ -34,34 +24,7 @@ def without_negative_zero(reply: Reply) -> Reply:
     return Reply(reply.kind, b"0") if reply.content == b"-0" else reply
 
 
-class Connection:
-    def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.reader = self.socket.makefile("rb")
-
-    def close(self) -> None:
-        self.reader.close()
-        self.socket.close()
-
-    def read(self) -> Reply:
-        line = self.reader.readline()
-        if not line.endswith(b"\r\n"):
-            raise ConnectionError("the server closed the connection")
-        kind, text = chr(line[0]), line[1:-2]
-        if kind in "$=" and text != b"-1":
-            return Reply(kind, self.reader.read(int(text) + 2)[:-2])
-        if kind in "*~%>" and text != b"-1":
-            return Reply(kind, [self.read() for _ in range(int(text) * (2 if kind == "%" else 1))])
-        return Reply(kind, text)
-
-    def pipeline(self, commands: list[Command]) -> list[Reply]:
-        request = bytearray()
-        for command in commands:
-            request += b"*%d\r\n" % len(command) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in command)
-        self.socket.sendall(request)
-        return [self.read() for _ in commands]
-
+class Connection(Client):
     def scan(self, command: Command) -> Reply:
         """Returns a whole iteration as one sorted reply. A scan may repeat an item, so duplicates are dropped."""
         command, (cursor_at, width) = list(command), SCAN_FORMS[command[0]]

@@ -14,22 +14,22 @@ import re
 import shutil
 import sys
 import time
-from contextlib import closing
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
 
 import migration
 from commands import Command, Generator, covered_commands
+from launcher import REDIS, RUMORMILL, Product, Service, run_server
 from limits import compare_limits
 from pubsub import COMMANDS as PUBSUB_COMMANDS
 from pubsub import compare_pubsub
-from replies import Connection, Reply, is_equivalent
+from replies import Connection, is_equivalent
+from resp import Reply
 from scripts import compare_scripts
 from server import COVERED, compare_server
 
 ROOT = Path(__file__).resolve().parents[3]
-sys.path.append(str(ROOT / "testing/campaigns/comparison/redis"))
-from servers import REDIS, RUMORMILL, Product, run_server  # type: ignore[import-not-found]  # noqa: E402
-
 GATE_SEEDS = 20
 STEPS_PER_SEED = 300
 COMMANDS_SHOWN = 12
@@ -101,16 +101,14 @@ def main() -> None:
         for seed in range(options.first, options.first + options.seeds):
             node = durable if seed % 5 == 4 else diskless
             try:
-                with (
-                    closing(Connection(redis.port)) as one,
-                    closing(Connection(node.port)) as two,
-                ):
+                with Connection(redis.port) as one, Connection(node.port) as two:
                     commands += compare(seed, one, two)
                 commands += compare_pubsub(seed, redis.port, node.port)
             except OSError as error:
                 sys.exit(f"seed {seed}: {error}")
-        with closing(Connection(redis.port)) as source, closing(Connection(durable.port)) as target:
-            migration.check(rumormill.program, source, redis.port, target, durable.http_port)
+        assert isinstance(durable, Service)
+        with Connection(redis.port) as source, Connection(durable.port) as target:
+            migration.check(rumormill.program, source, redis.port, target, durable.http_address)
         if differences := compare_limits(redis.port, diskless.port, is_campaign=options.seeds > GATE_SEEDS):
             sys.exit("\n".join(differences))
     print(f"{options.seeds} seeds: a node and Redis gave equivalent replies to {commands} commands")

@@ -6,7 +6,8 @@ import re
 from collections.abc import Iterator
 
 from commands import Command
-from replies import Connection, Reply
+from replies import Connection
+from resp import Reply
 
 CASES_PER_LIBRARY = 40
 

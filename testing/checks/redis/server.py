@@ -1,6 +1,7 @@
 """Compares WATCH, the commands of monitoring tools, and the command table with Redis."""
 
-from replies import Connection, Reply
+from replies import Connection
+from resp import Reply
 
 # Commands that this file covers instead of the random templates.
 COVERED = {"WATCH"}

@@ -4,9 +4,9 @@ import time
 
 import load
 import probe
-from client import Client, Failure
+from launcher import Failure, Product, Server, Service, run_server
+from resp import Client
 from samples import Samples
-from servers import RUMORMILL, Product, Server, run_server
 
 KEYS = 1_000_000
 ROWS = ("memory", "copy", "stalls")
@@ -18,8 +18,8 @@ def expect_count(command: str, found: object, expected: int) -> None:
         raise Failure(f"{command} reported {found} keys instead of {expected}")
 
 
-def scrape(product: Product, server: Server) -> None:
-    if product.name == RUMORMILL:
+def scrape(server: Server) -> None:
+    if isinstance(server, Service):
         server.request("GET", "/metrics")
     else:
         server.call("INFO", "everything")
@@ -49,7 +49,7 @@ def copy(product: Product, primary: Server, keys: int) -> dict[str, float]:
         replica.wait_for(("DBSIZE",), lambda size: size == keys)
         seconds = time.monotonic() - start
         cpu_seconds = replica.cpu_seconds() + primary.cpu_seconds() - cpu_before
-    if product.name == RUMORMILL:
+    if isinstance(primary, Service):
         primary.request("DELETE", f"/members/{replica.name}")
     return {"seconds": seconds, "cpu_s": cpu_seconds}
 
@@ -57,22 +57,22 @@ def copy(product: Product, primary: Server, keys: int) -> dict[str, float]:
 def measure(product: Product, rows: set[str], keys: int, data: bytes, samples: Samples) -> None:
     name = product.name
     with run_server(product) as server:
-        samples.record("memory-empty", name, mb=server.resident_mb())
+        samples.record("memory-empty", name, mb=server.resident_bytes() / 1e6)
         start = time.monotonic()
         load.preload(server, data)
         samples.record("load", name, seconds=time.monotonic() - start)
         expect_count("DBSIZE", server.call("DBSIZE"), keys)
         samples.record("stall-idle", name, **probe.during(server, lambda: time.sleep(IDLE_S)))
-        samples.record("memory-loaded", name, mb=server.resident_mb())
+        samples.record("memory-loaded", name, mb=server.resident_bytes() / 1e6)
         if rows & {"memory", "stalls"}:
-            samples.record("stall-scrape", name, **probe.during(server, lambda: scrape(product, server)))
+            samples.record("stall-scrape", name, **probe.during(server, lambda: scrape(server)))
             samples.record("stall-scan", name, **probe.during(server, lambda: scan(server, keys)))
-            samples.record("memory-scanned", name, mb=server.resident_mb())
+            samples.record("memory-scanned", name, mb=server.resident_bytes() / 1e6)
         if "copy" in rows:
             samples.record("copy", name, **copy(product, server, keys))
         if "stalls" in rows:
             samples.record("stall-keys", name, **probe.during(server, lambda: list_keys(server, keys)))
-            if name == RUMORMILL:
+            if isinstance(server, Service):
                 samples.record("stall-list", name, **probe.during(server, lambda: server.request("GET", "/keys")))
             samples.record("stall-flush", name, **probe.during(server, lambda: server.call("FLUSHDB")))
             expect_count("DBSIZE", server.call("DBSIZE"), 0)

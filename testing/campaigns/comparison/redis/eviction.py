@@ -15,12 +15,13 @@ import sys
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
-from client import Client, encode
-from servers import REDIS, RUMORMILL, Product, Server, run_server, wait_for_replicas
+sys.path.append(str(Path(__file__).resolve().parents[3] / "harness"))
+
+from launcher import REDIS, RUMORMILL, Product, Server, run_server, wait_for_replicas
+from resp import Client
 
 ROOT = Path(__file__).resolve().parents[4]
 BUDGET_BYTES = 32 << 20
@@ -30,11 +31,6 @@ KEYS, REQUESTS, EXPONENT, SEED = 50_000, 200_000, 0.99, 1
 # The clock of Redis's LRU has whole seconds, so the cache has to turn over much more slowly than that.
 REQUESTS_PER_SECOND = 4000
 BATCH_SIZE = 30
-
-
-def pipeline(client: Client, commands: Sequence[tuple[str, ...]]) -> list[Any]:
-    client.socket.sendall(b"".join(encode(*command) for command in commands))
-    return [client.read_reply() for _ in commands]
 
 
 @contextlib.contextmanager
@@ -50,7 +46,7 @@ def cluster(program: str, size: int, is_durable: bool) -> Iterator[list[Server]]
 
 def sessions(program: str, is_durable: bool, is_third_down: bool) -> bool:
     with cluster(program, 3, is_durable) as (one, two, three), Client(one.port) as reader, Client(two.port) as writer:
-        pipeline(reader, [("SET", session, "ada", "EX", "1800") for session in SESSIONS])
+        reader.call_all([("SET", session, "ada", "EX", "1800") for session in SESSIONS])
         wait_for_replicas([one, two, three])
         if is_third_down:
             three.process.kill()
@@ -58,13 +54,13 @@ def sessions(program: str, is_durable: bool, is_third_down: bool) -> bool:
 
         def read_sessions() -> None:
             while not done.wait(0.05):
-                misses.append(pipeline(reader, [("GET", session) for session in SESSIONS]).count(None))
+                misses.append(reader.call_all([("GET", session) for session in SESSIONS]).count(None))
 
         thread, began = threading.Thread(target=read_sessions), time.monotonic()
         thread.start()
         try:
             for first in range(0, 3 * BUDGET_BYTES // len(VALUE), BATCH_SIZE):
-                pipeline(writer, [("SET", f"page:{first + at}", VALUE, "EX", "3600") for at in range(BATCH_SIZE)])
+                writer.call_all([("SET", f"page:{first + at}", VALUE, "EX", "3600") for at in range(BATCH_SIZE)])
         finally:
             done.set()
             thread.join()
@@ -85,8 +81,8 @@ def hit_rate(servers: list[Server], requests: list[int]) -> float:
             time.sleep(max(0, began + first / REQUESTS_PER_SECOND - time.monotonic()))
             for at, client in enumerate(clients):
                 keys = [f"key:{key:05}" for key in requests[first : first + BATCH_SIZE] if key % len(clients) == at]
-                found = [length > 0 for length in pipeline(client, [("STRLEN", key) for key in keys])]
-                pipeline(client, [("SET", key, VALUE) for key, is_hit in zip(keys, found, strict=True) if not is_hit])
+                found = [length > 0 for length in client.call_all([("STRLEN", key) for key in keys])]
+                client.call_all([("SET", key, VALUE) for key, is_hit in zip(keys, found, strict=True) if not is_hit])
                 hits += found
     measured = hits[len(hits) // 4 :]
     return 100 * sum(measured) / len(measured)
@@ -110,7 +106,7 @@ def redis_hit_rate(capacity: int, requests: list[int]) -> tuple[float, object]:
             for key in range(capacity):
                 client.call("SET", f"key:{key:05}", VALUE)
             used = client.call("INFO", "memory").split(b"used_memory:")[1].split()[0]
-            pipeline(client, [("FLUSHALL",), ("CONFIG", "SET", "maxmemory", used.decode())])
+            client.call_all([("FLUSHALL",), ("CONFIG", "SET", "maxmemory", used.decode())])
         return hit_rate([redis], requests), redis.call("DBSIZE")
 
 

@@ -10,14 +10,17 @@ Needs 8 GB of memory and 5 GB in TMPDIR. Exits with 1 if a cost per item grows b
 """
 
 import argparse
+import sys
 import tempfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[3] / "harness"))
+
 import load
-from client import encode
-from servers import RUMORMILL, Product, Server, run_server
+from launcher import RUMORMILL, Product, Server, run_server
+from resp import encode
 
 ROOT = Path(__file__).resolve().parents[4]
 GROWTH_MAX = 3
@@ -61,9 +64,9 @@ def measure(program: str, kind: Kind, size: int) -> dict[str, float]:
     with tempfile.TemporaryDirectory(prefix="rumormill-growth-") as directory:
         durable = Product(RUMORMILL, program, (*options, "--data-dir", directory))
         with run_server(durable, name="first") as server:
-            empty_mb = server.resident_mb()
+            empty_bytes = server.resident_bytes()
             fill(server, kind, size)
-            costs = {"bytes": 1e6 * (server.resident_mb() - empty_mb) / size}
+            costs = {"bytes": (server.resident_bytes() - empty_bytes) / size}
             costs |= {"write µs": cpu_us(server, kind.write, size), "read µs": cpu_us(server, kind.read, size)}
         start = time.monotonic()
         with run_server(durable, name="first") as server:

@@ -19,11 +19,14 @@ import random
 import re
 import statistics
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
-from client import Client, Failure, encode
-from servers import RUMORMILL, VALKEY, Product, Server, run_server
+sys.path.append(str(Path(__file__).resolve().parents[3] / "harness"))
+
+from launcher import RUMORMILL, VALKEY, Failure, Product, Server, run_server
+from resp import Client, encode
 
 ROOT = Path(__file__).resolve().parents[4]
 KEYS, SHORT_RUN, PIPELINE = 4096, 1024, 64
@@ -55,7 +58,7 @@ def send(client: Client, lines: list[str], keys: list[int], replicas: int) -> No
     for start in range(0, len(commands), PIPELINE):
         client.socket.sendall(b"".join(batch := commands[start : start + PIPELINE]))
         for _ in batch:
-            client.read_reply()
+            client.read().value()
     if replicas and client.call("WAIT", str(replicas), "60000") != replicas:
         raise Failure("the replicas have not caught up")
 

@@ -5,8 +5,8 @@ import random
 import subprocess
 from collections.abc import Iterator
 
-from client import TIMEOUT_S, Failure, encode
-from servers import Server
+from launcher import Failure, Server
+from resp import TIMEOUT_S, encode
 
 VALUE_BYTES = 100
 # redis-benchmark replaces the placeholder with 12 digits.

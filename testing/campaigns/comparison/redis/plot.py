@@ -1,8 +1,8 @@
 """Draws throughput and latency against the number of connections, as SVG."""
 
 import chart
+from launcher import REDIS, RUMORMILL, VALKEY
 from samples import Samples
-from servers import REDIS, RUMORMILL, VALKEY
 from throughput import CONNECTION_COUNTS, connections_row
 
 PANELS = [

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 
 import load
-from client import Client
-from servers import Server
+from launcher import Server
+from resp import Client
 
 PROBE_INTERVAL_S = 0.001
 # Work that a server defers until after its reply also counts.

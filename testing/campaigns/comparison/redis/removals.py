@@ -19,8 +19,10 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from client import Client
-from servers import REDIS, RUMORMILL, Product, Server, run_server, wait_for_replicas
+sys.path.append(str(Path(__file__).resolve().parents[3] / "harness"))
+
+from launcher import REDIS, RUMORMILL, Product, Server, run_server, wait_for_replicas
+from resp import Client
 
 ROOT = Path(__file__).resolve().parents[4]
 KEY = "sessions:by-deadline"

@@ -21,15 +21,17 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[3] / "harness"))
+
 import dataset
 import load
 import plot
 import sites
 import table
 import throughput
-from client import Failure
+from launcher import REDIS, RUMORMILL, VALKEY, Failure, Product
+from resp import ErrorReply
 from samples import Samples, alternate
-from servers import REDIS, RUMORMILL, VALKEY, Product
 
 ROOT = Path(__file__).resolve().parents[4]
 ROWS = [*throughput.WORKLOADS, "connections", *dataset.ROWS, "sites"]
@@ -99,7 +101,7 @@ def main() -> int:
     for measure in measurements(args, products, samples):
         try:
             measure()
-        except (Failure, OSError, EOFError, subprocess.TimeoutExpired) as error:
+        except (Failure, ErrorReply, OSError, EOFError, subprocess.TimeoutExpired) as error:
             print(f"FAILED: {error!r}", flush=True)
             has_failed = True
     seconds, (others, steal) = time.monotonic() - start, foreign_cpu_seconds()

@@ -3,7 +3,7 @@
 import statistics
 from collections.abc import Iterator
 
-from servers import Product
+from launcher import Product
 
 
 def alternate(products: list[Product], rounds: int) -> Iterator[Product]:

@@ -15,13 +15,16 @@ import dataclasses
 import functools
 import random
 import statistics
+import sys
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[3] / "harness"))
+
 import probe
-from client import Client, ErrorReply, encode
-from servers import RUMORMILL, VALKEY, Product, Server, run_server
+from launcher import RUMORMILL, VALKEY, Product, Server, run_server
+from resp import Client, ErrorReply, encode
 
 ROOT = Path(__file__).resolve().parents[4]
 KEYS, COMMANDS, ROUNDS, DEPTH = 30_000, 40_000, 5, 64
@@ -58,7 +61,7 @@ def send(server: Server, requests: list[bytes]) -> None:
             batch = requests[first : first + DEPTH]
             client.socket.sendall(b"".join(batch))
             for _ in batch:
-                client.read_reply()
+                client.read().value()
 
 
 def with_budget(product: Product, mib: int) -> Product:
@@ -92,13 +95,13 @@ def speed(products: list[Product]) -> bool:
 def fill(product: Product, commands: list[Command]) -> tuple[int, float, float]:
     """Returns the keys that fit, the resident bytes of each, and the resident share of the budget."""
     with run_server(with_budget(product, BUDGET_MIB)) as server:
-        empty_mb, count = server.resident_mb(), 0
+        empty_bytes, count = server.resident_bytes(), 0
         with contextlib.suppress(ErrorReply):
             while True:
                 send(server, for_keys(range(count, count + 200), commands))
                 count += 200
-        full_mb = server.resident_mb()
-    return count, 1e6 * (full_mb - empty_mb) / count, 1e6 * full_mb / (BUDGET_MIB << 20)
+        full_bytes = server.resident_bytes()
+    return count, (full_bytes - empty_bytes) / count, full_bytes / (BUDGET_MIB << 20)
 
 
 def capacity(products: list[Product]) -> bool:

@@ -4,9 +4,8 @@ import re
 import subprocess
 from pathlib import Path
 
-from client import Failure
+from launcher import Failure, Product
 from samples import Samples
-from servers import Product
 
 CAMPAIGN = Path(__file__).resolve().parents[2] / "service/sites"
 HEALTHY = re.compile(r"^healthy: own site (\d+), (\d+) ms .* ([\d.]+) copies$", re.MULTILINE)

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
+from launcher import REDIS, RUMORMILL, VALKEY
 from samples import Samples
-from servers import REDIS, RUMORMILL, VALKEY
 
 FORMATS = {
     "per_s": "{:,.0f}/s",

@@ -5,8 +5,8 @@ import time
 from dataclasses import dataclass
 
 import load
+from launcher import Product, Server, run_server, wait_for_replicas
 from samples import Samples, alternate
-from servers import Product, Server, run_server, wait_for_replicas
 
 KEYS = 100_000
 MEASUREMENT_S = 1.1
