@@ -61,9 +61,9 @@ def inject(group: Group, seed: int, count: int) -> collections.Counter[str]:
         others = rng.sample([it for it in HOSTS if it != host], 2)
         with contextlib.ExitStack() as repairs:
             if fault == "pause":
-                for process in group.processes[host]:
-                    process.send_signal(signal.SIGSTOP)
-                    repairs.callback(process.send_signal, signal.SIGCONT)
+                for server in group.processes[host]:
+                    server.process.send_signal(signal.SIGSTOP)
+                    repairs.callback(server.process.send_signal, signal.SIGCONT)
             elif fault == "partition":
                 isolate(host)
                 repairs.callback(heal)

@@ -1,7 +1,6 @@
 """Three servers with failover on 127.0.0.11 to 127.0.0.13: nodes in primary mode, or Redis with Sentinel."""
 
 import contextlib
-import os
 import secrets
 import shutil
 import signal
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 import redis  # type: ignore
+from launcher import Process
 from redis.backoff import NoBackoff  # type: ignore
 from redis.retry import Retry  # type: ignore
 
@@ -61,7 +61,7 @@ class Group:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.processes: dict[str, list[subprocess.Popen[bytes]]] = {}
+        self.processes: dict[str, list[Process]] = {}
 
     def commands(self, host: str) -> list[list[str]]:
         raise NotImplementedError
@@ -71,12 +71,8 @@ class Group:
         raise NotImplementedError
 
     def launch(self, host: str) -> None:
-        environment = {"PATH": os.environ["PATH"]}
-        with (self.folder / f"{host}.log").open("a") as log:
-            self.processes[host] = [
-                subprocess.Popen(command, cwd=self.folder, env=environment, stdout=log, stderr=log)
-                for command in self.commands(host)
-            ]
+        log = self.folder / f"{host}.log"
+        self.processes[host] = [Process(host, command, log=log, cwd=self.folder) for command in self.commands(host)]
 
     def start(self, hosts: Iterable[str]) -> None:
         for host in hosts:
@@ -84,10 +80,10 @@ class Group:
         until("the servers have settled", self.is_settled)
 
     def stop(self, host: str, how: signal.Signals = signal.SIGTERM) -> None:
-        for process in self.processes[host]:
-            process.send_signal(how)
-        for process in self.processes.pop(host):
-            process.wait()
+        for server in self.processes[host]:
+            server.process.send_signal(how)
+        for server in self.processes.pop(host):
+            server.process.wait()
 
     def stop_planned(self, host: str) -> None:
         self.stop(host)

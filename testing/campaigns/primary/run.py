@@ -24,7 +24,6 @@ import argparse
 import contextlib
 import itertools
 import os
-import re
 import secrets
 import selectors
 import signal
@@ -39,6 +38,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
 
 from contention import History, inject
 from groups import DATA_PORT, HOSTS, PASSWORD, UNAVAILABLE, Group, Nodes, Sentinels, connect, heal, isolate, until
@@ -125,7 +126,7 @@ def rotation(options: argparse.Namespace) -> None:
         for text in [old + new, new + old, new]:
             file.write_text(text)
             for host in HOSTS:
-                nodes.processes[host][0].send_signal(signal.SIGHUP)
+                nodes.processes[host][0].process.send_signal(signal.SIGHUP)
                 time.sleep(3)
                 until("all nodes reach the primary", nodes.is_settled)
         assert client.client_id() == identity, "the primary has closed its connections"
@@ -134,8 +135,7 @@ def rotation(options: argparse.Namespace) -> None:
 
 def stalled(options: argparse.Namespace) -> None:
     def resident_mib(host: str) -> int:
-        status = Path(f"/proc/{nodes.processes[host][0].pid}/status").read_text()
-        return int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) // 1024
+        return nodes.processes[host][0].peak_bytes() >> 20
 
     def step() -> None:
         active.incr("active")
