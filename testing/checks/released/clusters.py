@@ -8,7 +8,8 @@ import tempfile
 import time
 from contextlib import ExitStack
 
-from nodes import PATIENCE_S, Failed, Service, free_ports
+from launcher import free_ports
+from nodes import PATIENCE_S, Failed, Service
 from programs import ROOT, WORK
 
 STRATEGIES = ["rumor", "relay"]

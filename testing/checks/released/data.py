@@ -12,7 +12,8 @@ import time
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from nodes import PATIENCE_S, Process, Service, free_ports
+from launcher import free_ports
+from nodes import PATIENCE_S, Process, Service
 
 TEXTS = ["hello", "grüße ✓", 'a "quoted" \\ text\n', ""]
 INTEGERS = [1, 2, 3, -(2**63), 2**63 - 1]

@@ -16,7 +16,7 @@ WINDOW_S = 30 * 365 * 86_400
 
 
 def ctl(node: Service, command: str, given: bytes = b"") -> bytes:
-    arguments = [node.program, "ctl", f"--node=127.0.0.1:{node.port}", command]
+    arguments = [node.program, "ctl", f"--node={node.http_address}", command]
     done = subprocess.run(arguments, input=given, capture_output=True, timeout=3 * PATIENCE_S)
     if done.returncode != 0:
         raise node.failed(f"makes `ctl {command}` exit with {done.returncode}: {done.stderr.decode()}")

@@ -10,7 +10,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from nodes import PATIENCE_S, Failed, Service, free_ports
+from launcher import free_ports
+from nodes import PATIENCE_S, Failed, Service
 from redis_nodes import PIPELINE_LENGTH
 
 NAMES = ["n1", "n2", "n3"]
@@ -90,7 +91,7 @@ def check(ours: Path, theirs: Path) -> None:
 
             start(name, new, f"--expect-members={len(NAMES)}", f"--drain-seconds={DRAIN_S}")
             node = nodes[name]
-            command = [str(new), "ctl", f"--node=127.0.0.1:{node.port}", "ready", f"--wait={PATIENCE_S}"]
+            command = [str(new), "ctl", f"--node={node.http_address}", "ready", f"--wait={PATIENCE_S}"]
             ctl = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
             wait_until(lambda: ctl.poll() is not None, f"ctl reports on {name}", clients.work)
             if ctl.returncode != 0:

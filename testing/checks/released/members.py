@@ -13,7 +13,8 @@ from typing import Any
 
 import clusters
 import data
-from nodes import PATIENCE_S, Node, Service, free_ports
+from launcher import free_ports
+from nodes import PATIENCE_S, Node, Service
 
 BOARDS = ["b1", "b2", "b3"]
 GATEWAY = "gate"

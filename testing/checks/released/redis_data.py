@@ -12,8 +12,9 @@ from pathlib import Path
 from urllib.parse import unquote_to_bytes
 
 import data
-from nodes import free_ports
-from redis_nodes import Command, Model, RedisService, noon
+from launcher import free_ports
+from redis_nodes import Model, RedisService, noon
+from resp import Command
 
 BINARY = b"\x00\xff\xfe\r\n"
 # A day in 2056, counted from 1970.

@@ -1,7 +1,6 @@
 """A service with a Redis port, and a model of the keys that its cluster must store."""
 
 import hashlib
-import socket
 import time
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
@@ -9,10 +8,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from nodes import PATIENCE_S, Service, free_ports
+from launcher import free_ports
+from nodes import PATIENCE_S, Service
+from resp import Client, Command, ErrorReply, Reply, Word, to_bytes
 
-Argument = str | bytes | int
-Command = Sequence[Argument]
 # From "DATABASE KEY" to the type, the value, and the day of the deadline or None. Bytes are spelled by `text`.
 Keys = dict[str, list[Any]]
 DATABASES = 16
@@ -25,12 +24,8 @@ def noon(day: int) -> int:
     return day * DAY_S + DAY_S // 2
 
 
-def encode(argument: Argument) -> bytes:
-    return argument if isinstance(argument, bytes) else str(argument).encode()
-
-
-def text(argument: Argument) -> str:
-    data = encode(argument)
+def text(argument: Word) -> str:
+    data = to_bytes(argument)
     return quote(data, safe="/:") if len(data) < 1_000 else f"{len(data)} bytes, {hashlib.sha256(data).hexdigest()}"
 
 
@@ -52,11 +47,11 @@ class RedisService(Service):
 
     def __init__(self, program: Path, directory: Path | None, name: str, address: str, options: Sequence[str] = ()):
         self.redis_port = free_ports(1)[0]
-        self.connection: socket.socket | None = None
+        self.connection: Client | None = None
         options = [*options, *self.MODE_OPTIONS, f"--redis=127.0.0.1:{self.redis_port}"]
         super().__init__(program, directory, name, address, options)
 
-    def connect(self) -> socket.socket:
+    def connect(self) -> Client:
         """The first call waits until the node is ready. That takes 30 s if none of its peers is running."""
         if self.connection:
             return self.connection
@@ -65,14 +60,12 @@ class RedisService(Service):
             if time.monotonic() > end:
                 raise self.failed(f"does not become ready: {answer}")
             time.sleep(0.05)
-        self.connection = socket.create_connection(("127.0.0.1", self.redis_port), timeout=PATIENCE_S)
-        self.replies = self.connection.makefile("rb")
+        self.connection = Client(self.redis_port, PATIENCE_S)
         return self.connection
 
     def stop(self) -> None:
         """Shuts the node down cleanly, so that it hands its data over."""
-        self.process.terminate()
-        if status := self.process.wait(PATIENCE_S):
+        if status := self.terminate(PATIENCE_S):
             raise self.failed(f"exits with status {status} after SIGTERM")
 
     def run(self, database: int, commands: Sequence[Command]) -> list[Any]:
@@ -80,31 +73,24 @@ class RedisService(Service):
         replies: list[Any] = []
         for first in range(0, len(commands), PIPELINE_LENGTH):
             batch = [("SELECT", database), *commands[first : first + PIPELINE_LENGTH]]
-            request = b""
-            for command in batch:
-                parts = [b"$%d\r\n%b\r\n" % (len(part), part) for part in map(encode, command)]
-                request += b"*%d\r\n%b" % (len(parts), b"".join(parts))
-            self.connect().sendall(request)
-            replies += [self.read(command) for command in batch][1:]
+            self.connect().send(*batch)
+            try:
+                replies += [self.value(command, self.connect().read()) for command in batch][1:]
+            except ConnectionError as error:
+                raise self.disconnected(error) from None
         return replies
 
-    def read(self, command: Command) -> Any:
-        line = self.replies.readline()
-        match line[:1], line[1:-2]:
-            case b"+", status:
-                return status.decode()
-            case b":", number:
-                return int(number)
-            case b"$", b"-1":
-                return None
-            case b"$", length:
-                return self.replies.read(int(length) + 2)[:-2]
-            case b"*", count:
-                return [self.read(command) for _ in range(int(count))]
-            case b"-", error if error.startswith(b"WRONGTYPE") and command[0] in ("GET", "HGETALL", "SMEMBERS"):
+    def value(self, command: Command, reply: Reply) -> Any:
+        try:
+            return reply.value()
+        except ErrorReply as error:
+            if str(error).startswith("WRONGTYPE") and command[0] in ("GET", "HGETALL", "SMEMBERS"):
                 # A peer's write has replaced the key since `keys` read its type. No model has this value.
-                return [error, error]
-        raise self.failed(f"answers {line!r} to {' '.join(map(text, command))}")
+                return [reply.content, reply.content]
+            raise self.failed(f"answers {error} to {' '.join(map(text, command))}") from None
+
+    def disconnected(self, error: ConnectionError) -> Exception:
+        return self.failed(f"does not answer: {error}")
 
     def keys(self) -> Keys:
         """All keys of all databases. The result is consistent only while nothing changes."""
@@ -113,7 +99,7 @@ class RedisService(Service):
             names, size = self.run(database, [("KEYS", "*"), ("DBSIZE",)])
             if size != len(names):
                 found[f"{database} DBSIZE"] = [size, len(names)]
-            kinds = self.run(database, [("TYPE", name) for name in names])
+            kinds = [kind.decode() for kind in self.run(database, [("TYPE", name) for name in names])]
             values = self.run(database, [read_command(kind, name) for kind, name in zip(kinds, names, strict=True)])
             deadlines = self.run(database, [("EXPIRETIME", name) for name in names])
             for name, kind, value, deadline in zip(names, kinds, values, deadlines, strict=True):
@@ -151,10 +137,13 @@ class ForwardingService(RedisService):
                 time.sleep(0.05)
         raise self.failed(f"does not reach a primary: {self.get('/members')}")
 
-    def read(self, command: Command) -> Any:
-        if self.replies.peek()[:8] in (b"", b"-LOADING"):
+    def value(self, command: Command, reply: Reply) -> Any:
+        if reply.kind == "-" and reply.content.startswith(b"LOADING"):
             raise ConnectionResetError
-        return super().read(command)
+        return super().value(command, reply)
+
+    def disconnected(self, error: ConnectionError) -> Exception:
+        return error
 
 
 def wait_for_voters(nodes: Sequence[RedisService]) -> None:

@@ -8,9 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from nodes import PATIENCE_S, Failed, free_ports
+from launcher import free_ports
+from nodes import PATIENCE_S, Failed
 from redis_data import BINARY, DAY, fill, fill_numbers, update_numbers
-from redis_nodes import Command, ForwardingService, Model, RedisService, noon, wait_for_voters
+from redis_nodes import ForwardingService, Model, RedisService, noon, wait_for_voters
+from resp import Command
 
 NAMES = ["n1", "n2", "n3"]
 # Transactions that each ready node must acknowledge between two steps of the upgrade.
