@@ -36,7 +36,7 @@ DOC_COMMENT = re.compile(r"(?:^ *//[/!].*\n)+", re.M)
 def steps() -> list[dict[str, str]]:
     """The steps of steps.toml, each of which the newest section of the changelog must have."""
     newest = " ".join((ROOT / "CHANGELOG.md").read_text().split("\n## ")[1].split())
-    listed: list[dict[str, str]] = tomllib.loads((HERE / "steps.toml").read_text())["step"]
+    listed: list[dict[str, str]] = tomllib.loads((HERE / "steps.toml").read_text()).get("step", [])
     for step in listed:
         quoted = " ".join(step["changelog"].split())
         if not quoted or quoted not in newest:
