@@ -101,6 +101,9 @@ def build_examples(version: str, checkout: Build) -> Path:
 
 
 def build_firmware(version: str) -> None:
+    # Without rustup's target, these scripts let an older compiler stand in. The checkout's crates decide what it needs.
+    for script in ["build", "older-rustc"]:
+        shutil.copy2(ROOT / "firmware" / script, sources(version) / FIRMWARE)
     run(sources(version) / FIRMWARE / "build", TARGET, "--package=rumormill-embassy")
     run(sources(version) / FIRMWARE / "build", TARGET, "--package=rumormill-sensor")
 
