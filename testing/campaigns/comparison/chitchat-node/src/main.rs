@@ -158,10 +158,6 @@ async fn changes(State(node): State<Arc<Node>>) -> Sse<impl Stream<Item = Result
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
-    if std::env::args().nth(1).as_deref() == Some("new-secret") {
-        println!("chitchat has no secrets");
-        return Ok(());
-    }
     let options = options();
     let node = Arc::new(start(&options).await?);
     let app = Router::new()
