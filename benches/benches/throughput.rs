@@ -24,6 +24,7 @@ use rumormill_core::causality::{Arg, Causality, Dot, Entry, RowId};
 use rumormill_core::gossip::Fanout;
 use rumormill_core::replicated::{BroadcastSet, Replicated};
 use rumormill_core::storage::{Heap, Limits, Storage};
+use rumormill_core::wire::gossip::RowName;
 use rumormill_core::wire::{Item, Key, Message, Parser, Scratch, Token};
 use rumormill_core::{Config, Node, NodeIndex, Now, Options, Transmit, Value};
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
@@ -129,7 +130,9 @@ fn with_our_parser<'a>(decode: &mut impl FnMut(&'a [u8], &mut Message<'a>) -> bo
     if let Some(mut chunks) = message.chunks() {
         let mut scratch = Scratch::default();
         while let Some(chunk) = chunks.chunk() {
-            summary.add_string(chunk.row.raw().len());
+            if let RowName::Text(name) = chunk.row {
+                summary.add_string(name.raw().len());
+            }
             summary.add_number(chunk.from.cast_signed());
             while let Some(item) = chunks.item() {
                 match item {

@@ -10,8 +10,10 @@ use crate::id::NodeIndex;
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Header<'a> {
     /// Whether the message identifies members by their ranks in the view `view`. Incarnations are then implied by the
-    /// view and omitted. Always false for a JSON line.
+    /// view and omitted. A JSON line then has `"inc": true`.
     pub ranked: bool,
+    /// `ranks`: the sender reads JSON lines that name rows by rank. A ranked line implies that.
+    pub reads_ranks: bool,
     /// `inc`: the sender's incarnation.
     pub incarnation: u64,
     /// Present in the messages of the keyspace.

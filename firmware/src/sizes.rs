@@ -26,5 +26,5 @@ sizes! {
     Stats: 296,
     DotRange: 32,
     Token<'_>: 16,
-    Message<'_>: 1_088,
+    Message<'_>: 1_112,
 }

@@ -268,7 +268,7 @@ mod tests {
                 first = Some(member.clone());
                 return member;
             };
-            Member::join_beside(seat.config(config), first, seat.id, seat.now).unwrap()
+            Member::join_beside(rumormill_core::Options::new(seat.config(config)), first, seat.id, seat.now).unwrap()
         };
         let mut cluster = Cluster::new(nodes, links, seed, &mut make);
 

@@ -20,4 +20,9 @@ impl Sum {
     pub const fn short(&self) -> u64 {
         crate::id::mix2(self.vector, self.state)
     }
+
+    /// Whether this is the digest of a node that has never had a change.
+    pub(crate) const fn is_empty(self) -> bool {
+        self.vector == 0
+    }
 }

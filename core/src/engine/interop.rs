@@ -8,12 +8,12 @@ use super::receive::Stranger;
 use super::send::Draft;
 use crate::causality::{Arg, Entry, Row};
 use crate::gossip::Reached;
-use crate::id::{Id, NodeIndex};
+use crate::id::{Id, NodeIndex, Value, mix};
 use crate::output::Sink;
 use crate::replicated::{Lane, Outcome, Product, Replica, Replicated as _, Sign, WriteError};
 use crate::storage::Scratch as _;
 use crate::time::Now;
-use crate::wire::gossip::{Foreign, Form, Writer};
+use crate::wire::gossip::{Foreign, Form, Name, Writer};
 use crate::wire::{Pairs, Scalar, Str};
 
 impl<S: Product> Engine<S> {
@@ -72,6 +72,7 @@ impl<S: Product> Engine<S> {
 
     /// Merges a value of the set.
     fn merge_foreign_value(&mut self, now: Now, from: NodeIndex, value: Scalar<'_>) {
+        let values_before = self.replica.store.set.len();
         let mut scratch = self.scratch.lend();
         let [buffer, ..] = scratch.as_mut();
         match value.value(buffer) {
@@ -79,6 +80,8 @@ impl<S: Product> Engine<S> {
             None => self.stats.refused_unreadable += 1,
         }
         self.scratch.give_back(scratch);
+
+        self.begin_feed(from, values_before);
     }
 
     /// Merges the two vectors of the counter.
@@ -142,10 +145,34 @@ impl<S: Product> Engine<S> {
 }
 
 impl<S: Product, F: Form> Draft<'_, S, F> {
+    /// Whether the receiver may be another implementation that fails on a `gossip` without `value`.
+    fn may_require_value(&self) -> bool {
+        let may_be_foreign = || self.outgoing.incarnation_of_peer().is_none() || self.engine.is_fed(self.to);
+        F::IS_LINE && self.engine.feeds.is_some() && may_be_foreign()
+    }
+
+    /// The lane that the message's type names. A node without any data has no value to repeat, so it sends an empty
+    /// counter to a receiver that may require one.
+    pub(super) fn stated_lane(&self) -> Lane {
+        if self.may_require_value() && self.engine.replica.sum().is_empty() { Lane::Tick } else { self.lane }
+    }
+
+    /// A value of the set for a receiver that may require one. It varies with the message id `number`, so that the
+    /// receiver eventually gets a value that it has missed.
+    fn repeated_value(&self, number: u64) -> Option<Value<'_>> {
+        if !self.may_require_value() {
+            return None;
+        }
+
+        let set = &self.engine.replica.store.set;
+        let skipped = mix(number).checked_rem(set.len() as u64)?;
+        set.values_from(skipped as usize).next()
+    }
+
     /// Writes the fields at the start of a line that only other implementations read.
-    pub(super) fn write_foreign_fields<W: Sink>(&self, writer: &mut Writer<'_, '_, W, F>) {
+    pub(super) fn write_foreign_fields<W: Sink>(&self, writer: &mut Writer<'_, '_, W, F>, number: u64) {
         if self.lane == Lane::Push
-            && let Some(value) = self.outgoing.only_value()
+            && let Some(value) = self.outgoing.only_value().or_else(|| self.repeated_value(number))
         {
             writer.value(value);
         }
@@ -159,13 +186,13 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         let Replica { store, causality, .. } = &self.engine.replica;
         let needs_all_rows = self.outgoing.incarnation_of_peer().is_none();
 
-        store.vectors(self.lane, |name, number_of| {
+        store.vectors(self.stated_lane(), |name, number_of| {
             let mut list = writer.vector(name, end);
             let ranks = causality.members.ranks();
             let is_current = |row: &Row| row.is_newest() && ranks.contains(row.node);
             for (row, _) in causality.rows.awake(needs_all_rows).filter(|(_, row)| is_current(row) || needs_all_rows) {
                 let Some(number) = number_of(row) else { continue };
-                let fits = list.row(self.name(row), number);
+                let fits = list.row(Name { rank: None, ..self.name(row) }, number);
                 if !fits {
                     break;
                 }

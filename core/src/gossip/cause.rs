@@ -17,6 +17,8 @@ pub enum Cause {
     Probe,
     /// The response to a request.
     Answer,
+    /// A digest for the member that collects the agreement.
+    Report,
     /// The news that all members agree.
     Converged,
     /// `relay` sends changes to the relay.
@@ -57,6 +59,7 @@ impl Cause {
             Self::Poll => "poll",
             Self::Probe => "probe",
             Self::Answer => "answer",
+            Self::Report => "report",
             Self::Converged => "converged",
             Self::Uplink => "uplink",
             Self::Flush => "flush",

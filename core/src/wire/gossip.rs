@@ -15,6 +15,7 @@ mod writer;
 use super::encode::Out;
 use super::json::Str;
 use super::names::Kind;
+use crate::id::Value;
 use crate::output::Sink;
 
 pub(crate) use crate::header::{Ack, Control, Digits, LevelHeader, Probe, Refuses, Want};
@@ -46,6 +47,7 @@ const ALL: &str = ":all";
 const REFUSES: &str = ", \"refuses\": ";
 const FLOOR: &str = ", \"floor\": ";
 const CUT: &str = ", \"cut\": \"";
+const RANKS: &str = ", \"ranks\": true";
 const LIVES: &str = ", \"lives\": {";
 const DIGEST: &str = ", \"digest\": {";
 const OLD: &str = ", \"old\": {}";
@@ -56,6 +58,17 @@ const MSG_ID: &str = ", \"msg_id\": ";
 const END: &str = "}}\n";
 /// The separator between two items.
 const AND: &str = ", ";
+
+/// Writes a line with one value of the set and no header, as other implementations send it. `head` is the text of a
+/// line up to the receiver's id, and `number` is the message id.
+pub(crate) fn write_bare_value<W: Sink>(out: &mut Out<'_, W>, head: &[u8], to: &str, value: Value<'_>, number: u64) {
+    Json::open(out, head, to, Kind::Gossip);
+    out.str(VALUE);
+    out.value(value);
+    out.str(MSG_ID);
+    out.unsigned(number);
+    out.str(END);
+}
 
 impl Header<'_> {
     /// Fills in the sender's and receiver's incarnations, which a message omits when the view determines them.
@@ -72,6 +85,7 @@ impl Header<'_> {
     pub(crate) fn encode<W: Sink>(&self, out: &mut Out<'_, W>, relay: Option<RowName<'_>>, until: usize) {
         out.str(INC);
         match &self.level {
+            None if self.ranked => out.str("true"),
             None => out.unsigned(self.incarnation),
             Some(level) => self.encode_level(out, level),
         }
@@ -111,6 +125,9 @@ impl Header<'_> {
         }
 
         self.encode_gc(out, until);
+        if self.reads_ranks && !self.ranked && out.written() + RANKS.len() <= until {
+            out.str(RANKS);
+        }
     }
 
     /// Writes `inc` as an array, which the plain map rejects.

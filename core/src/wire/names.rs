@@ -71,6 +71,7 @@ names! {
         Sum = "sum",
         Agree = "agree",
         Lives = "lives",
+        Ranks = "ranks",
         Refuses = "refuses",
         GcWatermark = "floor",
         Cut = "cut",

@@ -61,9 +61,10 @@ impl<S: Application> World<S> {
         let mut options = Options::new(config);
         options.limits = Some(limits);
         options.protocol = setup.protocol;
-        // Fixed storage has neither, and its twin on the heap has to behave the same.
+        // Fixed storage has none of these, and its twin on the heap has to behave the same.
         options.keeps_tombstones = S::ADJUSTABLE;
         options.store_headroom = S::ADJUSTABLE;
+        options.tailored_lines = S::ADJUSTABLE;
         options.config.max_message_bytes = options.min_message_bytes(&limits) + setup.message_bytes;
 
         let ids = setup.ids(limits.id_bytes);

@@ -20,6 +20,7 @@ mod early_end;
 mod faults;
 mod holdings;
 mod id;
+mod legends;
 mod lines;
 mod notes;
 mod numbers;
@@ -147,6 +148,7 @@ pub(crate) struct Bench {
     clients: Clients,
     cluster: Cluster,
     numbers: Numbers,
+    legends: legends::Legends,
     services: Services,
     /// The messages that wait for each node's next process. See [`Bench::start_as_in_maelstrom`].
     backlogs: Option<Vec<Vec<Arrival<Payload>>>>,
@@ -183,6 +185,7 @@ impl Bench {
             clients: Clients::new(&settings),
             cluster: Cluster::new(&settings),
             numbers: Numbers::new(settings.has_far_clocks() || settings.workload.deletes_what_it_saw()),
+            legends: legends::Legends::default(),
             services: Services::new(settings.seed),
             backlogs: None,
             nemesis: None,

@@ -29,7 +29,7 @@ impl<S: Product> Outgoing<'_, S> {
         let shared = &self.gossip.shared;
         let is_stale = shared.peers.is_old_incarnation(to);
         if !is_stale && !shared.is_missing_view(to) {
-            return Named { incarnations: Extent::Whole };
+            return Named { incarnations: Extent::Whole, is_legend: false };
         }
 
         // A stale peer bumps its incarnation when it sees a higher one under its own name.
@@ -43,14 +43,14 @@ impl<S: Product> Outgoing<'_, S> {
         let max = if self.is_brief() { SAMPLE_LEN } else { u32::MAX };
         for ((node, incarnation), count) in others.zip(0..) {
             if count == max {
-                return Named { incarnations: Extent::TruncatedAt(node.0) };
+                return Named { incarnations: Extent::TruncatedAt(node.0), is_legend: false };
             }
             let fits = write(node, incarnation);
             if !fits {
-                return Named { incarnations: Extent::TruncatedAt(node.0) };
+                return Named { incarnations: Extent::TruncatedAt(node.0), is_legend: false };
             }
         }
-        Named { incarnations: Extent::Whole }
+        Named { incarnations: Extent::Whole, is_legend: false }
     }
 
     /// Lists the rows of the digest, starting with the row of the first entry.

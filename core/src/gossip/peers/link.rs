@@ -119,6 +119,11 @@ impl Link {
         };
     }
 
+    /// The peer runs, but will not answer.
+    pub(in crate::gossip) fn mark_out_of_range(&mut self) {
+        self.state = LinkState::OutOfRange;
+    }
+
     /// Other members have confirmed that the peer is running and knows the cluster.
     pub(in crate::gossip) fn mark_confirmed(&mut self) {
         self.state = if self.heard_at == NEVER { LinkState::Unknown } else { LinkState::Responsive };

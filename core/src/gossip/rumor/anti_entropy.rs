@@ -1,5 +1,6 @@
 //! The digest exchanges of strategy `rumor`, which repair what the pushes missed.
 
+use super::tree::Trees;
 use super::{MAX_RETRY_INTERVAL_MS, Rumor, Timer, min_pause_ms};
 use crate::causality::Rows;
 use crate::gossip::Cause;
@@ -46,8 +47,8 @@ impl<S: Storage> Rumor<S> {
             return;
         }
 
-        let patience_left_ms = patience_ms(shared).saturating_sub(now.ms_since(self.last_change));
-        if self.may_wait() && patience_left_ms > 0 {
+        let patience_left_ms = self.patience_left_ms(shared, now);
+        if patience_left_ms > 0 {
             // The timer keeps running, so that a node that loses its patience starts an exchange as soon as one under
             // load would.
             let last_interval_ms = shared.jittered(interval);
@@ -56,10 +57,26 @@ impl<S: Storage> Rumor<S> {
             return;
         }
 
+        let has_reported = self.try_report(shared, now);
+        if has_reported {
+            return;
+        }
+
+        self.set_needs_exchange(false);
         self.exchanges_to_skip = u8::try_from(shared.peer_count() / PEERS_PER_SKIPPED_EXCHANGE).unwrap_or(u8::MAX);
         let pause_ms = self.exchange_or_poll(shared, now);
         let delay_ms = shared.jittered(pause_ms);
         shared.timers.set(Timer::Exchange, now.plus_ms(delay_ms));
+    }
+
+    /// How much longer this node postpones its exchanges.
+    #[inline(always)]
+    fn patience_left_ms(&self, shared: &Shared<S>, now: Instant) -> u64 {
+        match self.trees_in_use(shared, now) {
+            Some(trees) if self.is_patient => trees.patience_left_ms(shared, self.unacknowledged > 0, now),
+            None if self.may_wait() => patience_ms(shared).saturating_sub(now.ms_since(self.last_change)),
+            Some(_) | None => 0,
+        }
     }
 
     /// Asks at most one peer for its digest. Returns the pause until the next round, in milliseconds.
@@ -83,15 +100,14 @@ impl<S: Storage> Rumor<S> {
         if let Some(peer) = partner {
             self.request_digest(shared, peer, Cause::Exchange);
         }
-        pause_ms
+        // An answer advances the timer again.
+        if self.uses_trees(shared, now) { pause_ms.max(Trees::retry_pause_ms(shared)) } else { pause_ms }
     }
 
     /// If `from` has just completed the agreement and some members are distant, passes that on like a rumor. The
     /// neighbours would otherwise learn it by polling, one slow hop at a time.
     pub(super) fn announce_convergence(shared: &mut Shared<S>, from: NodeIndex) {
-        // The timer is armed until `stop_if_converged` has noticed the convergence.
-        let has_just_converged = shared.is_settled() && shared.timers.is_armed(Timer::Exchange);
-        if !has_just_converged || shared.distant_peers().next().is_none() {
+        if !Self::has_just_converged(shared) || shared.distant_peers().next().is_none() {
             return;
         }
 
@@ -104,6 +120,12 @@ impl<S: Storage> Rumor<S> {
                 left -= 1;
             }
         }
+    }
+
+    /// The timer is armed until `stop_if_converged` has noticed the convergence.
+    #[inline(always)]
+    pub(super) fn has_just_converged(shared: &Shared<S>) -> bool {
+        shared.is_settled() && shared.timers.is_armed(Timer::Exchange)
     }
 
     pub(super) fn request_digest(&mut self, shared: &mut Shared<S>, peer: NodeIndex, cause: Cause) {

@@ -30,7 +30,19 @@ pub(super) struct Search {
     turn: u8,
 }
 
+/// The end of the shortest pause that begins `now`. O(peers).
+#[inline(always)]
+fn end_of_shortest_pause<S: Storage>(shared: &Shared<S>, now: Instant) -> Instant {
+    let others = (shared.peer_count() - shared.distant_peers().count()) as u64;
+    now.plus_ms((others * PAUSE_PER_PEER_MS).min(MAX_RETRY_INTERVAL_MS))
+}
+
 impl Search {
+    /// Adapts the current pause to the peers that are still not distant. O(peers).
+    pub(super) fn shorten_pause<S: Storage>(&mut self, shared: &Shared<S>, now: Instant) {
+        self.earliest = self.earliest.min(end_of_shortest_pause(shared, now));
+    }
+
     fn is_unswept<S: Storage>(&self, shared: &Shared<S>, peer: NodeIndex) -> bool {
         shared.peers.link(peer).sent_at() < Some(self.sweep_from)
     }
@@ -60,8 +72,7 @@ impl<S: Storage> Rumor<S> {
             return;
         }
 
-        let others = (shared.peer_count() - shared.distant_peers().count()) as u64;
-        self.search.earliest = now.plus_ms((others * PAUSE_PER_PEER_MS).min(MAX_RETRY_INTERVAL_MS));
+        self.search.earliest = end_of_shortest_pause(shared, now);
         self.search.turn = (self.search.turn + 1) % 3;
 
         self.request_digest(shared, peer, Cause::Probe);

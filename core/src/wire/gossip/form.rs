@@ -31,6 +31,12 @@ impl<'a> Name<'a> {
     pub const fn full(node: &'a str, epoch: u64) -> Self {
         Self { node, epoch, rank: None, is_own: false }
     }
+
+    /// A line has ranks only for the current rows of other members. The sender's own changes stay readable without the
+    /// view.
+    fn rank_in_line(&self) -> Option<u32> {
+        self.rank.filter(|(_, is_current)| *is_current && !self.is_own).map(|(rank, _)| rank)
+    }
 }
 
 /// A row's name, as decoded from a message.
@@ -55,8 +61,7 @@ pub enum Part {
 
 /// An encoding of the parts of a message.
 pub trait Form {
-    /// Whether messages are JSON lines, which also carry fields for other implementations. Other encodings identify
-    /// members by rank where possible.
+    /// Whether messages are JSON lines, which also carry fields for other implementations.
     const IS_LINE: bool;
     /// The framing overhead that [`Writer`](super::Writer) reserves for each part.
     const FRAMING: Framing;
@@ -131,7 +136,13 @@ impl Form for Json {
         if !is_first {
             out.str(AND);
         }
-        out.row(name.node, name.epoch);
+        if let Some(rank) = name.rank_in_line() {
+            out.raw(b"\"@");
+            out.unsigned(rank.into());
+            out.raw(b"\"");
+        } else {
+            out.row(name.node, name.epoch);
+        }
         out.raw(b": ");
         out.unsigned(frontier);
     }
@@ -153,7 +164,10 @@ impl Form for Json {
     #[inline]
     fn chunk<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>, from: u64, is_first: bool) {
         out.str(if is_first { DATA_FIRST } else { ", [" });
-        out.row(name.node, name.epoch);
+        match name.rank_in_line() {
+            Some(rank) => out.unsigned(rank.into()),
+            None => out.row(name.node, name.epoch),
+        }
         out.str(AND);
         out.unsigned(from);
     }

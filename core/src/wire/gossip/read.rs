@@ -6,7 +6,9 @@ use super::super::iter::{Items, Pairs};
 use super::super::json::{Str, Token};
 use super::super::message::Message;
 use super::super::names::{Key, Kind};
-use super::{Ack, Control, Digits, GcRound, Header, Holders, LevelHeader, Probe, ProbeKind, Refuses, RowName, Want};
+use super::{
+    Ack, Control, Digits, GcRound, Header, Holders, LevelHeader, OF_VIEW, Probe, ProbeKind, Refuses, RowName, Want,
+};
 use crate::causality::Sum;
 use crate::storage::INCARNATION_MAX;
 
@@ -35,8 +37,8 @@ pub struct Received<'a, L> {
 
 /// The lists of a decoded message.
 pub trait Lists<'a>: Clone {
-    /// Whether names can be ranks.
-    const RANKED: bool;
+    /// Whether this is the compact form, which has more short names than a line.
+    const IS_COMPACT: bool;
     /// Whether strings can contain escapes.
     const HAS_ESCAPES: bool;
     /// The reader for entries.
@@ -73,7 +75,7 @@ pub trait ReadChunks<'a> {
 impl<'a> ReadChunks<'a> for Chunks<'a> {
     #[inline]
     fn chunk(&mut self) -> Option<(RowName<'a>, u64)> {
-        Chunks::chunk(self).map(|chunk| (RowName::Text(chunk.row), chunk.from))
+        Chunks::chunk(self).map(|chunk| (chunk.row, chunk.from))
     }
 
     #[inline]
@@ -121,21 +123,36 @@ impl RowName<'_> {
 pub struct Line<'a> {
     incarnations: &'a str,
     digest: &'a str,
+    is_ranked: bool,
     /// The message that contains the entries.
     message: &'a Message<'a>,
 }
 
 /// The rows of a digest in a JSON line. An invalid frontier is read as 0.
 #[derive(Clone, Debug)]
-pub struct LineRows<'a>(Pairs<'a>);
+pub struct LineRows<'a> {
+    pairs: Pairs<'a>,
+    is_ranked: bool,
+}
 
 impl<'a> Iterator for LineRows<'a> {
     type Item = (RowName<'a>, u64);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        self.0.next().map(|(name, frontier)| (RowName::Text(name), as_u64(frontier).unwrap_or(0)))
+        let (name, frontier) = self.pairs.next()?;
+        let rank = if self.is_ranked { parse_rank(name) } else { None };
+        let name = rank.map_or(RowName::Text(name), |rank| RowName::Rank(rank, None));
+        Some((name, as_u64(frontier).unwrap_or(0)))
     }
+}
+
+/// Parses a key such as `@3`.
+#[inline]
+fn parse_rank(key: Str<'_>) -> Option<u32> {
+    let digits = core::str::from_utf8(key.raw().strip_prefix(b"@")?).ok()?;
+    // Parsed as `u64`, so that devices do not link a second parser.
+    digits.parse::<u64>().ok()?.try_into().ok()
 }
 
 /// The contents of a message from another implementation of the same Maelstrom workload.
@@ -155,7 +172,12 @@ impl<'a> Inbound<'a> {
     /// Decodes a message of type `kind`. O(fields), or O(length of the line) for a message from another implementation.
     #[must_use]
     pub fn decode(kind: Kind, message: &'a Message<'a>) -> Self {
-        match message.get(Key::Incarnation).map(parse_incarnation_and_level) {
+        let incarnation = message.get(Key::Incarnation);
+        if incarnation == Some(Token::Bool(true)) {
+            return Self::Ours(Received::decode(OF_VIEW, None, message));
+        }
+
+        match incarnation.map(parse_incarnation_and_level) {
             Some(Some((incarnation, level))) if incarnation <= INCARNATION_MAX => {
                 Self::Ours(Received::decode(incarnation, level, message))
             }
@@ -175,9 +197,11 @@ impl<'a> Received<'a, Line<'a>> {
         let control_field = |key| if ord.is_some() { message.get(key) } else { None };
         let echoed = control_field(Key::Echoed).and_then(parse_echoed);
 
+        let is_ranked = incarnation == OF_VIEW;
         Self {
             header: Header {
-                ranked: false,
+                ranked: is_ranked,
+                reads_ranks: is_ranked || flag(Key::Ranks),
                 incarnation,
                 level,
                 control: ord.map(|ord| Control {
@@ -204,6 +228,7 @@ impl<'a> Received<'a, Line<'a>> {
             lists: Line {
                 incarnations: object_or_empty(message.get(Key::Lives)),
                 digest: object_or_empty(message.get(Key::Digest)),
+                is_ranked,
                 message,
             },
         }
@@ -211,7 +236,7 @@ impl<'a> Received<'a, Line<'a>> {
 }
 
 impl<'a> Lists<'a> for Line<'a> {
-    const RANKED: bool = false;
+    const IS_COMPACT: bool = false;
     const HAS_ESCAPES: bool = true;
     type Chunks = Chunks<'a>;
     type Rows = LineRows<'a>;
@@ -221,7 +246,7 @@ impl<'a> Lists<'a> for Line<'a> {
     }
 
     fn rows(&self) -> LineRows<'a> {
-        LineRows(Pairs::new(self.digest))
+        LineRows { pairs: Pairs::new(self.digest), is_ranked: self.is_ranked }
     }
 
     fn data(&self) -> Option<Chunks<'a>> {

@@ -61,6 +61,7 @@ impl Owned {
             floor_us: self.floor_us,
             gc_round,
             ranked: false,
+            reads_ranks: false,
             level: self.level,
             incarnation: self.incarnation,
             control: self.control,

@@ -5,3 +5,4 @@ mod counter;
 mod large_clusters;
 mod missing;
 mod rare_changes;
+mod trees;

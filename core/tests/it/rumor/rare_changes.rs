@@ -1,15 +1,22 @@
 //! The default strategy when changes are too rare to share messages. Nodes are 100 ms apart, and most tests have 25.
 
 use rumormill_core::gossip::Rule;
-use rumormill_core::{Change, Config, Value};
+use rumormill_core::{Change, Config, Options, Value};
 use rumormill_sim::Cuts;
 
-use crate::support::{CALM, Sim, for_seeds, messages_during, sample};
+use crate::support::{CALM, Sim, for_seeds, limits, messages_during, sample, server_options};
 
-const NODES: usize = 25;
+pub(super) const NODES: usize = 25;
 
-fn quiet_cluster(seed: u64) -> Sim {
-    let mut sim = Sim::new(NODES, seed, CALM, Config::default());
+pub(super) fn options(spanning_trees: bool) -> Options {
+    let mut options = server_options(Config::default());
+    options.limits = Some(limits(NODES));
+    options.spanning_trees = spanning_trees;
+    options
+}
+
+pub(super) fn quiet_cluster(seed: u64, options: Options) -> Sim {
+    let mut sim = Sim::with_options(NODES, seed, CALM, options);
     sim.run_for_ms(20_000);
     assert!(sim.is_silent());
     sim
@@ -23,7 +30,7 @@ pub(super) fn broadcast(sim: &mut Sim, at: usize, value: usize) {
 fn an_isolated_value_reaches_every_node_within_1500_ms() {
     for_seeds(sample(4), |seed| {
         for without in [&[][..], &[Rule::Cycle]] {
-            let mut sim = quiet_cluster(seed);
+            let mut sim = quiet_cluster(seed, options(false));
             sim.switch_off(without);
 
             let mut late = 0;
@@ -48,7 +55,7 @@ fn about_half_of_the_values_reach_the_survivors_of_ten_crashes_within_a_second()
 
     let mut late = 0;
     for seed in 0..RUNS {
-        let mut sim = quiet_cluster(seed as u64);
+        let mut sim = quiet_cluster(seed as u64, options(false));
         for at in SURVIVORS..NODES {
             sim.crash(at);
         }
@@ -80,7 +87,7 @@ fn a_shorter_interval_also_advances_the_next_probe() {
 
 #[test]
 fn the_pushes_of_a_patient_node_rarely_ask_for_an_answer() {
-    let mut sim = quiet_cluster(0);
+    let mut sim = quiet_cluster(0, options(false));
     let messages = messages_during(&mut sim, |sim| {
         for value in 0..100 {
             broadcast(sim, value % NODES, value);
@@ -98,7 +105,7 @@ fn all_nodes_catch_up_within_7_s_of_a_heal() {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn sides_that_have_never_met_catch_up_within_7_s_of_a_heal() {
-    check_catch_up(|seed| Sim::new(NODES, seed, CALM, Config::default()), |_| 60_000_000, broadcast);
+    check_catch_up(|seed, options| Sim::with_options(NODES, seed, CALM, options), |_| 60_000_000, broadcast);
 }
 
 #[test]
@@ -114,10 +121,17 @@ fn overwritten_and_deleted_keys_catch_up_within_7_s_of_a_heal() {
     );
 }
 
-/// Writes during a partition of `partition_us`, and asserts that all nodes have the writes within 7 s of the heal.
-fn check_catch_up(cluster: fn(u64) -> Sim, partition_us: fn(&mut Sim) -> u64, write: fn(&mut Sim, usize, usize)) {
-    for_seeds(5, |seed| {
-        let mut sim = cluster(seed);
+/// Writes during a partition of `partition_us`, and asserts that all nodes have the writes within 7 s of the heal,
+/// with and without spanning trees.
+fn check_catch_up(
+    cluster: fn(u64, Options) -> Sim,
+    partition_us: fn(&mut Sim) -> u64,
+    write: fn(&mut Sim, usize, usize),
+) {
+    for_seeds(10, |case| {
+        let uses_trees = case % 2 == 1;
+        let seed = case / 2;
+        let mut sim = cluster(seed, options(uses_trees));
         let mut order: Vec<usize> = (0..NODES).collect();
         order.sort_by_cached_key(|_| sim.rng.next());
         // How many nodes are partitioned from the others, and how many write. With none apart, the nodes form a ring.
@@ -141,7 +155,7 @@ fn check_catch_up(cluster: fn(u64) -> Sim, partition_us: fn(&mut Sim) -> u64, wr
 
         sim.heal();
         let took_ms = sim.converge(7_000);
-        println!("seed {seed}: {took_ms} ms");
+        println!("seed {seed}: {took_ms} ms, with trees: {uses_trees}");
         assert!(sim.nodes().all(|node| node.store().set.len() == values));
     });
 }
@@ -149,7 +163,7 @@ fn check_catch_up(cluster: fn(u64) -> Sim, partition_us: fn(&mut Sim) -> u64, wr
 #[test]
 fn a_node_that_waits_for_copies_does_not_wait_out_the_patience() {
     for_seeds(sample(20), |seed| {
-        let mut sim = quiet_cluster(seed);
+        let mut sim = quiet_cluster(seed, options(false));
         // Before it powers down, even if its pushes are lost.
         sim.partition(&[3]);
         broadcast(&mut sim, 3, 1);

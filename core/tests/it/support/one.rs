@@ -69,7 +69,7 @@ impl One {
         Self::with_node(Node::with_options(super::purging(reseeded(config), Heap::LIMITS)).unwrap(), without)
     }
 
-    fn with_node(node: Node<Heap>, without: &[Rule]) -> Self {
+    pub(crate) fn with_node(node: Node<Heap>, without: &[Rule]) -> Self {
         let mut nodes = Nodes::new(1);
         // A device without a clock, unless a test gives it one.
         nodes.set_clock(0, None);

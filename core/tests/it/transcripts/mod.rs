@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use rumormill_core::data_type::Application;
-use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
-use rumormill_core::{Change, Config, Member, Strategy, Value};
+use rumormill_core::storage::{Heap, Storage as _, Tiny};
+use rumormill_core::{Change, Config, Member, Options, Strategy, Value};
 use rumormill_sim::Cluster;
 
 use crate::support::wrapped::Wrapped;
@@ -28,16 +28,14 @@ const QUIET_TIMEOUT_MS: u64 = 300_000;
 struct Script<S: Application> {
     cluster: Cluster<Wrapped<Observed<S>>>,
     log: SharedLog,
-    config: Config,
-    limits: Limits,
+    options: Options,
 }
 
 impl<S: Application> Script<S> {
     /// Runs the lines after the command `cluster`, and returns them with their output.
-    fn run(nodes: usize, strategy: Strategy, limits: Limits, lines: &[&str]) -> String {
+    fn run(nodes: usize, options: Options, lines: &[&str]) -> String {
         let cluster = Cluster::vacant((0..nodes).map(|at| format!("n{at}")), CALM, SEED);
-        let config = Config { strategy, max_message_bytes: 2_048, ..Config::default() };
-        let mut script = Self { cluster, log: SharedLog::default(), config, limits };
+        let mut script = Self { cluster, log: SharedLog::default(), options };
         script.cluster.let_members_change();
         for at in 0..nodes {
             script.start(at);
@@ -58,7 +56,10 @@ impl<S: Application> Script<S> {
         script.cluster.run_for_ms(1_000);
         let mut log = script.log.borrow_mut();
         log.lines.truncate(end);
-        log.render(start_us)
+
+        let mut ids_by_rank = script.cluster.ids().to_vec();
+        ids_by_rank.sort();
+        log.render(start_us, &ids_by_rank)
     }
 
     fn execute(&mut self, command: &[&str]) {
@@ -95,13 +96,13 @@ impl<S: Application> Script<S> {
     }
 
     fn start(&mut self, at: usize) {
-        let config = self.config;
-        let limits = self.limits;
+        let mut options = self.options;
         let log = Rc::clone(&self.log);
         self.cluster.start(at, |mut seat| {
             // With fixed storage, only a node that has started many times collects its earlier changes.
             seat.life += 100;
-            Observed::new(seat.member_with(config, limits), log)
+            options.config = seat.config(options.config);
+            Observed::new(Member::join_with_options(options, seat.id, seat.ids(), seat.now).unwrap(), log)
         });
     }
 
@@ -140,17 +141,23 @@ fn transcribe(text: &str) -> String {
     let lines = Vec::from_iter(text.lines().filter(|line| !line.starts_with(' ')));
     let first = lines.iter().position(|line| line.starts_with('>')).expect("the script should have a command");
     let (head, rest) = lines.split_at(first + 1);
-    let [">", "cluster", nodes, ref options @ ..] = Vec::from_iter(lines[first].split_whitespace())[..] else {
+    let [">", "cluster", nodes, ref words @ ..] = Vec::from_iter(lines[first].split_whitespace())[..] else {
         panic!("the first command should be `cluster`");
     };
 
     let nodes = number(nodes) as usize;
-    let output = match options {
-        [] => Script::<Heap>::run(nodes, Strategy::Rumor, support::limits(nodes), rest),
-        ["relay"] => Script::<Heap>::run(nodes, Strategy::Relay, support::limits(nodes), rest),
-        ["devices"] => Script::<Tiny>::run(nodes, Strategy::Rumor, Tiny::LIMITS, rest),
-        _ => panic!("unknown options: {options:?}"),
-    };
+    let mut options = Options::new(Config { max_message_bytes: 2_048, ..Config::default() });
+    options.limits = Some(support::limits(nodes));
+    match words {
+        [] => {}
+        ["relay"] => options.config.strategy = Strategy::Relay,
+        ["trees"] => options.spanning_trees = true,
+        ["devices"] => options.limits = Some(Tiny::LIMITS),
+        _ => panic!("unknown options: {words:?}"),
+    }
+
+    let run = if words == ["devices"] { Script::<Tiny>::run } else { Script::<Heap>::run };
+    let output = run(nodes, options, rest);
     format!("{}\n{output}", head.join("\n"))
 }
 

@@ -51,7 +51,7 @@ impl Log {
     }
 
     /// Formats the lines, with times in seconds since `start_us`.
-    pub(super) fn render(&self, start_us: u64) -> String {
+    pub(super) fn render(&self, start_us: u64, ids_by_rank: &[String]) -> String {
         let seconds = |at: &Instant| (at.as_micros() - start_us) as f64 / 1e6;
         let mut output = String::new();
         for line in &self.lines {
@@ -62,7 +62,11 @@ impl Log {
                     let message: serde_json::Value = serde_json::from_str(json).unwrap();
                     let [from, to] = ["src", "dest"].map(|key| message[key].as_str().unwrap());
                     let arrow = if self.delivered.contains(json) { "->" } else { "-x" };
-                    format!(" {:7.3}  {from} {arrow} {to}  {cause:9}  {}", seconds(at), summarize(&message["body"]))
+                    format!(
+                        " {:7.3}  {from} {arrow} {to}  {cause:9}  {}",
+                        seconds(at),
+                        summarize(&message["body"], ids_by_rank)
+                    )
                 }
             };
             writeln!(output, "{}", text.trim_end()).unwrap();

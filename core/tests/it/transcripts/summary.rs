@@ -5,7 +5,7 @@ use serde_json::Value;
 /// The statuses of a membership entry, by the remainder of its number.
 const STATUSES: [&str; 4] = ["member", "leaving", "left", "evicted"];
 
-pub(super) fn summarize(body: &Value) -> String {
+pub(super) fn summarize(body: &Value, ids_by_rank: &[String]) -> String {
     let object = |key: &str| body[key].as_object().into_iter().flatten();
     let chunks = body["data"].as_array().into_iter().flatten().filter_map(Value::as_array);
     let want = body["want"].as_u64().map(|want| if want == 1 { "answer" } else { "entries" });
@@ -13,7 +13,7 @@ pub(super) fn summarize(body: &Value) -> String {
         ("data", chunks.flat_map(|chunk| chunk[2..].iter().filter_map(|item| entry(text(&chunk[0]), item))).collect()),
         ("has", object("digest").map(|(row, frontier)| format!("{}:{frontier}", node(row))).collect()),
         ("incarnations", object("lives").map(|(id, _)| id.clone()).collect()),
-        ("agreed", agreed(text(&body["agree"]))),
+        ("agreed", agreed(text(&body["agree"]), ids_by_rank)),
         ("relay", body["relay"].as_str().into_iter().map(str::to_owned).collect()),
         ("wants", want.into_iter().map(str::to_owned).collect()),
     ];
@@ -42,15 +42,15 @@ fn entry(row: &str, item: &Value) -> Option<String> {
     })
 }
 
-/// The members that are known to have the sender's state, unless that is only the sender. Member `nK` has rank K.
-fn agreed(agree: &str) -> Vec<String> {
+/// The members that are known to have the sender's state, unless that is only the sender.
+fn agreed(agree: &str, ids_by_rank: &[String]) -> Vec<String> {
     match agree.split_once(':') {
         None => Vec::new(),
         Some((_, "all")) => vec!["all".to_owned()],
         Some((_, digits)) => {
             let digits = digits.chars().map(|digit| digit.to_digit(16).unwrap());
             let bits = digits.flat_map(|digit| (0..4).map(move |bit| digit >> bit & 1 == 1));
-            (0..).zip(bits).filter(|(_, is_set)| *is_set).map(|(rank, _)| format!("n{rank}")).collect()
+            ids_by_rank.iter().zip(bits).filter(|(_, is_set)| *is_set).map(|(id, _)| id.clone()).collect()
         }
     }
 }

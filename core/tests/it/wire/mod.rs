@@ -2,6 +2,7 @@
 
 mod compact;
 mod json;
+mod tailored;
 
 /// Compares output with the block of this name, which is on the page or in `golden.txt`.
 fn assert_golden(name: &str, written: &str) {

@@ -5,7 +5,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
 use rumormill_core::gossip::Rule;
 use rumormill_core::storage::Limits;
-use rumormill_core::{Config, Member};
+use rumormill_core::{Config, Member, Options};
 use rumormill_sim::{Crowd, EPOCH_US};
 
 use super::Case;
@@ -56,14 +56,18 @@ impl Cluster {
             ..program.config
         };
 
+        let mut options = Options::new(config);
+        options.limits = Some(limits);
+        options.spanning_trees = true;
+
         let ids = (0..case.nodes).map(|node| settings.id(node));
         let mut nodes = rumormill_sim::Cluster::vacant(ids, net::links(&settings), case.seed);
         let mut first = None;
         for at in 0..case.nodes {
             nodes.try_start(at, |seat| {
                 let joined = match &first {
-                    Some(first) => Member::join_beside(config, first, seat.id, seat.now),
-                    None => Member::join_with_limits(config, limits, seat.id, seat.ids(), seat.now),
+                    Some(first) => Member::join_beside(options, first, seat.id, seat.now),
+                    None => Member::join_with_options(options, seat.id, seat.ids(), seat.now),
                 };
                 let member = joined.map_err(|why| format!("the built-in node {}: {why}", seat.id))?;
                 first.get_or_insert_with(|| member.clone());

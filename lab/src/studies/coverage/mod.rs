@@ -4,8 +4,9 @@
 //! Every node that receives the value pushes it once, to K random peers. Independently drawn receivers reach a
 //! fraction of the nodes that depends only on K. The study measures that, and the unmodified node:
 //!
-//! - *push alone*: [`Rule::Cycle`] is off, and the gossip interval is so long ([`PUSH_INTERVAL_MS`]) that anti-entropy
-//!   starts well after the last push. An idle node sends its first push immediately, so each round takes one delay.
+//! - *push alone*: [`Rule::Cycle`] and [`Rule::SpanningTree`] are off, and the gossip interval is so long
+//!   ([`PUSH_INTERVAL_MS`]) that anti-entropy starts well after the last push. An idle node sends its first push
+//!   immediately, so each round takes one delay.
 //! - *with anti-entropy*: with all rules and the requested interval, until every node has the value and all are silent.
 //!
 //! Each cluster has its own seed and carries a single value, so anti-entropy for an earlier value cannot be mistaken
@@ -169,6 +170,7 @@ fn until_silent(case: Case, program: &Program, events: &mut u64) -> Result<Whole
 fn push_alone(case: Case, program: &Program, events: &mut u64) -> Result<Pushed, String> {
     let mut cluster = Cluster::new(case, Some(PUSH_INTERVAL_MS), program)?;
     cluster.switch_off(Rule::Cycle);
+    cluster.switch_off(Rule::SpanningTree);
     cluster.run_until(QUIET_US);
 
     let from = cluster.broadcast();

@@ -14,7 +14,8 @@ const PUSHES: &str = "Each node pushes a new value once to K random peers, and a
                       which p = 1 − e^(−Kp). With K = 1, the pushes form a chain, which ends at the first node that it \
                       revisits.";
 const REPAIR: &str = "The columns \"with repair\" are for the whole protocol, until the last node has the value. There, \
-                      nodes also compare their sets, and with K above 1 one push follows a cycle through all nodes.";
+                      nodes also compare their sets, and 12 or more nodes push a rare value along a random tree, which \
+                      wastes no push.";
 
 /// A column's heading, and the function that formats its cells.
 type Column = (&'static str, fn(&Group) -> String);

@@ -48,9 +48,10 @@ fn settings(workload: Workload, seed: u64) -> Settings {
 
 #[test]
 fn broadcast_is_judged_against_the_limit_and_nodes_count_exactly() {
-    let mut settings = Settings { nodes: 25, rate: 5.0, ..settings(Workload::Broadcast, 0) };
-    settings.faults.kinds = vec![FaultKind::Partition];
-    for (fanout, verdict) in [(1, "Yes"), (8, "No")] {
+    // The smaller cluster uses no trees, so each node pushes each value to all others.
+    for (nodes, fanout, verdict) in [(25, 1, "Yes"), (11, 10, "No")] {
+        let mut settings = Settings { nodes, rate: 5.0, ..settings(Workload::Broadcast, 0) };
+        settings.faults.kinds = vec![FaultKind::Partition];
         let answer = broadcast::run(&settings, &simulated(Config { fanout, ..Config::default() })).unwrap();
         assert!(answer.verdict.starts_with(verdict) && answer.passed == (verdict == "Yes"), "{}", answer.verdict);
         assert!(answer.passed || answer.verdict.contains("meets the limit with `--"), "{}", answer.verdict);
@@ -87,7 +88,7 @@ fn an_answer_under_both_limits_has_one_figure() {
 
 #[test]
 fn an_answer_over_30_per_broadcast_has_both_figures_and_a_setting_that_meets_the_limit() {
-    for (nodes, rate) in [(30, 2.0), (25, 5.0)] {
+    for (nodes, rate) in [(30, 2.0), (35, 5.0)] {
         let answer = broadcast_answer(nodes, rate, Config::default());
         let per_broadcast = &answer.table.iter().find(|row| row[0] == "messages per broadcast").unwrap()[1];
         assert!(

@@ -309,7 +309,7 @@ impl<'a> Iterator for PackedRows<'a> {
 }
 
 impl<'a> Lists<'a> for Packed<'a> {
-    const RANKED: bool = true;
+    const IS_COMPACT: bool = true;
     const HAS_ESCAPES: bool = false;
     type Chunks = PackedChunks<'a>;
     type Rows = PackedRows<'a>;
