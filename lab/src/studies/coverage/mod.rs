@@ -150,8 +150,8 @@ fn until_silent(case: Case, program: &Program, events: &mut u64) -> Result<Whole
     let mut cluster = Cluster::new(case, case.interval_ms, program)?;
     cluster.run_until(QUIET_US);
 
-    let from = cluster.broadcast();
     let before = cluster.messages();
+    let from = cluster.broadcast();
     cluster.run_while(from + TIMEOUT_US, |cluster| cluster.reached() < case.nodes);
     let messages_until_all = cluster.messages() - before;
 
@@ -173,8 +173,8 @@ fn push_alone(case: Case, program: &Program, events: &mut u64) -> Result<Pushed,
     cluster.switch_off(Rule::SpanningTree);
     cluster.run_until(QUIET_US);
 
-    let from = cluster.broadcast();
     let before = cluster.messages();
+    let from = cluster.broadcast();
     // Anti-entropy waits for more than three intervals.
     let before_anti_entropy = from + 3 * Micros::from(PUSH_INTERVAL_MS) * 1_000;
     cluster.run_while(before_anti_entropy, |_| true);

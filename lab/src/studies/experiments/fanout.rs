@@ -131,9 +131,9 @@ fn summarize(common: &Settings, settings: &[Setting], warnings: Vec<String>) -> 
             .to_owned()
     } else {
         format!(
-            "A node that batches sends fanout messages per interval, so its cost grows with fanout / interval. More \
-             peers mean fewer hops, and a shorter interval means less waiting at each. Every hop still takes {} on \
-             the network, so each doubling of the cost saves less time.",
+            "A node that batches sends fanout messages per interval, so its cost grows with fanout / interval, until \
+             each value travels alone. More peers mean fewer hops, and a shorter interval means less waiting at each. \
+             Every hop still takes {} on the network, so each doubling of the cost saves less time.",
             ms(common.latency_us as f64 / 1e3)
         )
     };
