@@ -23,6 +23,8 @@ fn as_line(from: &Member<Heap>, to: NodeIndex, message: &[u8]) -> Option<Vec<u8>
     let (kind, mut received) = Compact::decode(message)?;
     if received.header.ranked {
         received.header.name_incarnations(from.incarnation(), from.gossip().incarnation_of(to).unwrap_or(0));
+        // The line states the incarnations, so it needs no legend.
+        received.header.ranked = false;
     }
 
     let ends = [from.id(from.me()), from.id(to)];

@@ -66,10 +66,10 @@ fn anti_entropy_reaches_every_node_and_goes_quiet() {
         let run = spread(case(200, fanout, 3), &program()).unwrap();
         assert!(run.share().is_some_and(|share| share < 1.0) && run.all_us().is_some(), "seed 3, K = {fanout}");
 
-        let push = run.push.unwrap();
         let whole = run.whole.unwrap();
         assert!(whole.silent_us.is_some(), "seed 3, K = {fanout}");
-        assert!(push.messages <= whole.messages_until_all && whole.messages_until_all <= whole.messages_until_silent);
+        // Each of the other nodes needs at least one message.
+        assert!((199..=whole.messages_until_silent).contains(&whole.messages_until_all), "seed 3, K = {fanout}");
     }
 }
 
