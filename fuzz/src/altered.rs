@@ -31,7 +31,7 @@ mod script;
 use std::collections::{BTreeSet, VecDeque};
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Change, Config, Member, Options, Transmit, Value};
+use rumormill_core::{Change, Config, Member, Options, Protocol, Transmit, Value};
 use rumormill_sim::{Delay, Fate, Links, Micros, Network, Nodes, State};
 
 use crate::edit::Edit;

@@ -15,8 +15,8 @@
 mod op;
 
 use arbitrary::{Arbitrary, Unstructured};
-use rumormill_core::Workload;
 use rumormill_core::id::json_len;
+use rumormill_core::{Protocol, Workload};
 
 pub use op::{Change, Facts, Op};
 

@@ -6,7 +6,7 @@ use rumormill_core::data_type::Application;
 use rumormill_core::output::SinkFull;
 use rumormill_core::storage::Heap;
 use rumormill_core::wire::{Kind, Message};
-use rumormill_core::{Member, Node, Now, Options, Rejected, Timer, Transmit, Value};
+use rumormill_core::{Member, Node, Now, Options, Protocol, Rejected, Timer, Transmit, Value};
 use rumormill_sim::Joined as _;
 use serde_json::Value as Json;
 
