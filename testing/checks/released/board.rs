@@ -111,7 +111,8 @@ impl Radio for Board {
     }
 
     fn may_write(&mut self, now: Now) -> bool {
-        self.may_overwrite(now, &[GATEWAY])
+        // After that wait, a board of 0.2.0 can still keep changes out of its flash, and has space for only a few.
+        self.may_overwrite(now, &[GATEWAY]) && !self.is_waiting()
     }
 
     fn update(&mut self, now: Now, change: Change<'_>) -> Result<(), UpdateError> {
