@@ -5,11 +5,11 @@
 //! from their state. Once the collector has heard everyone, it notifies everyone.
 //!
 //! A node whose state differs reports to another member, and a report or the collector can be lost. A node that gets no
-//! notice in time therefore starts the usual exchanges.
+//! notice in time therefore starts the usual exchanges, and whoever completes the agreement that way sends the notices.
 
 use super::{Rumor, Timer, min_pause_ms};
 use crate::gossip::Cause;
-use crate::gossip::observed::{Comparison, Observed};
+use crate::gossip::observed::Comparison;
 use crate::gossip::peers::Reasons;
 use crate::gossip::shared::Shared;
 use crate::header::Want;
@@ -34,11 +34,11 @@ impl<S: Storage> Rumor<S> {
         true
     }
 
-    /// If this node is the collector and a report has just completed the agreement, notifies all peers. O(peers).
-    pub(super) fn collect_report(&self, shared: &mut Shared<S>, report: &Observed, now: Instant) {
-        let is_report = report.want == Want::Nothing && report.comparison == Comparison::Agreed;
-        let is_last_report = self.uses_trees(shared, now) && is_report && Self::has_just_converged(shared);
-        if !is_last_report || collector(shared) != Some(shared.me()) {
+    /// If a peer's message has just completed the agreement, notifies all peers. This node is then the collector, or has
+    /// ended an outage that the others would notice only with their next probe. O(peers).
+    pub(super) fn notify_if_complete(&self, shared: &mut Shared<S>, comparison: Comparison) {
+        let is_first_to_know = comparison == Comparison::Agreed && Self::has_just_converged(shared);
+        if !is_first_to_know || self.allowed_trees(shared).is_none() {
             return;
         }
 

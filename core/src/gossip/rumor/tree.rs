@@ -74,10 +74,16 @@ impl Trees {
 }
 
 impl<S: Storage> Rumor<S> {
+    /// The state of the trees, if this node uses them while the load is low.
+    #[inline(always)]
+    pub(super) fn allowed_trees(&self, shared: &Shared<S>) -> Option<&Trees> {
+        self.trees.as_deref().filter(|_| shared.allows_trees() && shared.ranks.len() >= MIN_MEMBERS)
+    }
+
     /// The state of the trees, if a rumor that arrives now follows its tree.
     #[inline(always)]
     pub(super) fn trees_in_use(&self, shared: &Shared<S>, now: Instant) -> Option<&Trees> {
-        let trees = self.trees.as_deref().filter(|_| shared.allows_trees() && shared.ranks.len() >= MIN_MEMBERS)?;
+        let trees = self.allowed_trees(shared)?;
         let is_load_low = trees.drained_at <= now.plus_ms(BURST_INTERVALS * shared.interval(Lane::Push));
         is_load_low.then_some(trees)
     }

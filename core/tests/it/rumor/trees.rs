@@ -41,13 +41,16 @@ fn an_isolated_value_reaches_each_node_with_one_message() {
         for without in [&[][..], &[Rule::SpanningTree]] {
             let mut sim = quiet_cluster(seed, with_trees());
             sim.switch_off(without);
+            sim.keep_log();
 
-            let messages = messages_during(&mut sim, |sim| {
-                broadcast(sim, 7, 1);
-                sim.run_for_ms(DEPTH_MS);
-            });
+            broadcast(&mut sim, 7, 1);
+            sim.run_for_ms(DEPTH_MS);
 
-            assert_eq!(messages == PEERS && sim.is_converged(), without.is_empty(), "without {without:?}");
+            // A push also tests a link that has been silent. The answer goes back up the tree.
+            let log = sim.log();
+            let is_answer = |at: usize| log[..at].iter().any(|sent| (sent.to, sent.from) == (log[at].from, log[at].to));
+            let pushes = (0..log.len()).filter(|at| !is_answer(*at)).count() as u64;
+            assert_eq!(pushes == PEERS && sim.is_converged(), without.is_empty(), "without {without:?}");
         }
     });
 }
@@ -64,6 +67,25 @@ fn the_agreement_on_an_isolated_value_takes_a_report_and_a_notice_per_node() {
         // Timers have jitter. One that expires just before the notice adds an ordinary exchange.
         assert!((least..MESSAGES_PER_ISOLATED_VALUE_MAX).contains(&messages), "{messages} messages");
         assert!(sim.nodes().all(rumormill_core::Member::is_settled));
+    });
+}
+
+#[test]
+fn an_idle_cluster_goes_quiet_within_10_s_of_a_heal() {
+    for_seeds(sample(8), |seed| {
+        let mut sim = quiet_cluster(seed, with_trees());
+        sim.partition(&[1]);
+        // The isolated node adds no value, so the heal does not change the state of the others.
+        for value in 0..20 {
+            broadcast(&mut sim, 2 + value, value);
+            sim.run_for_ms(800);
+        }
+        sim.run_for_ms(35_000);
+
+        sim.heal();
+        sim.run_for_ms(10_000);
+
+        assert!(sim.is_silent());
     });
 }
 
