@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
-use rumormill_cluster::runner::home::expand_home;
 use rumormill_cluster::runner::text;
+use rumormill_store::path::expand_home;
 use toml::{Table, Value};
 
 /// The contents of the file; empty without `--config`.

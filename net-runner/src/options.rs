@@ -16,15 +16,14 @@ use crate::config_file::ConfigFile;
 use crate::redis::RedisOptions;
 use crate::{data_dir, environment, in_force, redact};
 use rumormill_cluster::runner::address::{Seed, is_host, seed};
-use rumormill_cluster::runner::data_dir::is_off;
 use rumormill_cluster::runner::duration::{parse_duration, parse_millis};
 use rumormill_cluster::runner::eviction::Policy;
-use rumormill_cluster::runner::home::expand_home;
 use rumormill_cluster::runner::http::in_force::InForce;
 use rumormill_cluster::runner::identity::{Identity, check_name, host_name, read_key, read_secret};
 use rumormill_cluster::runner::memory::{Memory, MemoryOptions, parse_budget};
 use rumormill_cluster::runner::protocol;
 use rumormill_cluster::runner::size::format_size;
+use rumormill_store::path::{expand_home, is_off};
 
 /// The variable with the secret itself. It has no flag, because other users can read a process's arguments.
 const SECRET: &str = "RUMORMILL_SECRET";

@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use rumormill_cluster::runner::home::expand_home;
 use rumormill_cluster::runner::tcp;
 use rumormill_redis::Listener;
+use rumormill_store::path::expand_home;
 
 use crate::failure::Failure;
 use crate::socket::SocketFile;

@@ -35,6 +35,7 @@
 //! | `disk` | the file operations that the store needs |
 //! | `sync` | syncing files and directories on each platform |
 //! | `node` | persistence for a `rumormill-core` node (feature `node`) |
+//! | `path` | `off` and `~` in the options that take a path (feature `node`) |
 
 #[doc(hidden)]
 pub mod clock;
@@ -45,6 +46,9 @@ mod front;
 mod log;
 #[cfg(feature = "node")]
 pub mod node;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod path;
 mod segments;
 #[doc(hidden)]
 pub mod sync;

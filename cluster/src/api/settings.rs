@@ -10,12 +10,12 @@ use std::time::Duration;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Options, Strategy};
 use rumormill_store::node::Disk;
+use rumormill_store::path::{expand_home, is_off};
 
 use crate::clock::Clock;
 use crate::config::address::{PORT, seed};
-use crate::config::data_dir::{describe_other_names, is_off, other_names};
+use crate::config::data_dir::{describe_other_names, other_names};
 use crate::config::duration::{parse_duration, parse_millis};
-use crate::config::home::expand_home;
 use crate::config::{Config, PROFILES};
 use crate::error::Error;
 use crate::identity::{BadIdentity, Identity, check_name, host_name, read_key, read_secret};

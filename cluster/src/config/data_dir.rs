@@ -5,11 +5,6 @@ use std::path::Path;
 /// The number of names that an error lists.
 const NAMES_SHOWN_MAX: usize = 10;
 
-/// Whether the value of an option that takes a path is the word `off`. `./off` is a path.
-pub fn is_off(path: &Path) -> bool {
-    path.as_os_str().as_encoded_bytes().trim_ascii().eq_ignore_ascii_case(b"off")
-}
-
 /// The nodes that have data in a directory in which the node `name` has none, sorted.
 ///
 /// If `name` is the host name, one of them may be this node: a recreated container has a new host name.

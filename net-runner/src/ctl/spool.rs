@@ -7,6 +7,8 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Once;
 
+use rumormill_store::path::is_off;
+
 use super::progress::warn;
 
 /// More bytes than this are moved to a file.
@@ -27,7 +29,7 @@ pub(super) struct Spool {
 /// Creates a file that has no name, and that only this user can read.
 fn temporary_file() -> io::Result<File> {
     // In the node's container, only the data directory is writable.
-    let data_dir = env::var_os("RUMORMILL_DATA_DIR").filter(|path| !path.is_empty() && path != "off");
+    let data_dir = env::var_os("RUMORMILL_DATA_DIR").filter(|path| !path.is_empty() && !is_off(path.as_ref()));
     tempfile::tempfile().or_else(|error| data_dir.map_or(Err(error), tempfile::tempfile_in))
 }
 

@@ -42,6 +42,25 @@ fn refused(folder: &TempDir) -> Finished {
     finished
 }
 
+#[test]
+fn the_variable_means_what_it_means_to_the_service() {
+    let home = temp_dir();
+
+    for (value, values_after_restart) in [("off", 0), (" OFF\r", 0), ("", 0), ("~/data", 1)] {
+        let start = || {
+            let mut node = Node::spawn_with_env(&[], &[("RUMORMILL_DATA_DIR", value), ("HOME", path(&home))]);
+            node.init(1);
+            node
+        };
+        let mut node = start();
+        node.expect(r#""type":"broadcast","message":7"#, r#""type": "broadcast_ok""#);
+        node.finish_cleanly();
+
+        assert_eq!(start().ask(r#""type":"digest""#).integer("count"), values_after_restart, "{value:?}");
+    }
+    assert!(home.path().join("data/n1/records").is_file());
+}
+
 /// Requests, and what their replies contain after [`write_everything`].
 const READS: [(&str, &str); 3] = [
     (r#""type":"kv_read","key":"k""#, r#""value": "v""#),

@@ -1,8 +1,15 @@
-//! Expands `~` in paths that no shell has seen, such as those in a configuration file or a unit's environment.
+//! Interprets the paths in options, so that the node, the service and the library read a shared variable alike.
 
 use std::path::{Path, PathBuf};
 
-/// Replaces a leading `~` by the home directory, unless the path exists as it is written.
+/// Whether the value of an option that takes a path is the word `off`. `./off` is a path.
+#[must_use]
+pub fn is_off(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().trim_ascii().eq_ignore_ascii_case(b"off")
+}
+
+/// Replaces a leading `~` by the home directory, unless the path exists as it is written. No shell has done that for a
+/// path in a configuration file or a unit's environment.
 ///
 /// # Errors
 /// `HOME` is not set, or the path starts with `~USER/`.
