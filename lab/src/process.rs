@@ -32,7 +32,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::bench::{Action, Bench, Progress};
 use crate::history::History;
-use crate::settings::{Micros, Settings};
+use crate::settings::{Micros, Settings, Workload};
 use crate::trace::Trace;
 
 use cause::Cause;
@@ -55,6 +55,9 @@ const TICK: Duration = Duration::from_millis(100);
 const STDERR_INTERVAL: Duration = Duration::from_millis(20);
 /// The environment variable that names a node's data directory. The built-in node reads it.
 const DATA_DIR: &str = "RUMORMILL_DATA_DIR";
+/// The environment variable that names the workload. In `g-set`, the built-in node would otherwise take an early `read`
+/// for a counter's.
+const WORKLOAD: &str = "RUMORMILL_WORKLOAD";
 /// The placeholder for the data directory in arguments, for programs that do not read the variable.
 const FOLDER: &str = "{data}";
 /// How many bytes of a node's log are searched for an exception at a time.
@@ -418,6 +421,9 @@ impl Processes<'_, '_> {
             None => {
                 command.env_remove(DATA_DIR);
             }
+        }
+        if settings.workload == Workload::GSet {
+            command.env(WORKLOAD, settings.workload.name());
         }
         if let Some(clocks) = &self.clocks {
             clocks.configure(node, &mut command);

@@ -3,7 +3,7 @@
 //! Their clients may be closed, and after one reply to a closed client Maelstrom stops reading the node. Maelstrom
 //! numbers all messages in the envelope's `id`, so such a request precedes `init` or has a lower `id`.
 
-use rumormill_core::wire::{Kind, Message, Pairs, Token};
+use rumormill_core::wire::{Kind, Message, envelope_id};
 
 /// Maelstrom delivers at most ten old messages, ahead of new ones. Only this many lines are parsed twice to find them.
 const INSPECTED_LINES: u8 = 64;
@@ -36,21 +36,13 @@ impl OldRequests {
         match message.kind {
             Some(Kind::Gossip | Kind::Replicate) => false,
             Some(Kind::Init) => {
-                self.init_id.get_or_insert(find_envelope_id(line).unwrap_or(i64::MIN));
+                self.init_id.get_or_insert(envelope_id(line).unwrap_or(i64::MIN));
                 false
             }
             _ => {
-                let Some(id) = find_envelope_id(line) else { return false };
+                let Some(id) = envelope_id(line) else { return false };
                 self.init_id.is_none_or(|init_id| id < init_id)
             }
         }
     }
-}
-
-fn find_envelope_id(line: &[u8]) -> Option<i64> {
-    let envelope = str::from_utf8(line).unwrap_or_default().trim_start();
-    Pairs::new(envelope).find_map(|pair| match pair {
-        (key, Token::Int(id)) if key.is("id") => Some(id),
-        _ => None,
-    })
 }

@@ -257,7 +257,6 @@ fn apply_merge<S: Application>(
         if has_changed {
             updated += 1;
         }
-        cx.engine.detect_stale_reads(&entry);
     }
     Ok(updated)
 }

@@ -4,7 +4,9 @@
 //! things complicate that:
 //!
 //! - Without any evidence, a person expects an empty list, but Maelstrom rejects the reply of another workload. Only
-//!   Maelstrom numbers its messages, so its `read` is recognized and fails with a temporary error.
+//!   Maelstrom numbers its messages, so its `read` is recognized. The workload `broadcast` begins with `topology`, so a
+//!   process that has seen the whole run answers as a counter, whose client would crash on an error. A restarted process
+//!   gets no `topology`, and answers with a temporary error, which the client of `broadcast` handles.
 //! - `broadcast` and `g-set` store the same data. Before its first element from Maelstrom, each process therefore adds
 //!   a *mark* to a named set, which reaches peers and disks like any other change. A node that has the first change of
 //!   any writer, but no mark, is not in `g-set`.
@@ -13,13 +15,19 @@ use super::{Answered, Application, ClientProtocol, Context, Problem, Shape, broa
 use crate::config::Workload;
 use crate::engine::Engine;
 use crate::replicated::{Counter, Replicated as _};
-use crate::wire::{Key, Message, Pairs};
+use crate::wire::{Key, Message, envelope_id};
 
 /// The named set that has the mark.
 const MARK_SET: &str = "maelstrom-workload";
 const G_SET_MARK: &str = "g-set";
 
 impl<S: Application> ClientProtocol<S> {
+    /// Takes note of the `line` that has initialized a cluster of `members`. Maelstrom begins a run with an `init` and
+    /// its reply for each member, so a later `init` follows a restart.
+    pub(crate) fn record_init(&mut self, line: &[u8], members: usize) {
+        self.has_seen_whole_run = S::ADJUSTABLE && envelope_id(line).is_some_and(|id| id <= 2 * members as i64);
+    }
+
     /// Reads the set or the counter.
     pub(super) fn read(&self, line: &[u8], engine: &Engine<S>) -> Answered {
         let shape = match engine.config.workload {
@@ -31,8 +39,9 @@ impl<S: Application> ClientProtocol<S> {
             }
             None => match self.shape.or_else(|| infer_from_data(engine)) {
                 Some(shape) => shape,
-                None if S::ADJUSTABLE && is_from_maelstrom(line) => return Err(Problem::UNKNOWN_WORKLOAD),
-                None => Shape::Messages,
+                None if !S::ADJUSTABLE || envelope_id(line).is_none() => Shape::Messages,
+                None if self.has_seen_whole_run && engine.replica.store.set.is_empty() => Shape::Count,
+                None => return Err(Problem::UNKNOWN_WORKLOAD),
             },
         };
 
@@ -60,7 +69,7 @@ impl<S: Application> ClientProtocol<S> {
         }
 
         let lacks_mark = S::ADJUSTABLE && !self.has_marked_g_set && cx.engine.config.workload.is_none();
-        if lacks_mark && is_from_maelstrom(line) {
+        if lacks_mark && envelope_id(line).is_some() {
             self.add_marked_element(message, cx)
         } else {
             self.add_element(message, cx)
@@ -96,10 +105,4 @@ fn infer_from_data<S: Application>(engine: &Engine<S>) -> Option<Shape> {
 
     let has_first_change = engine.replica.causality.rows.iter().any(|(_, row)| row.frontier > 0);
     (has_first_change && !store.set.is_empty()).then_some(Shape::Messages)
-}
-
-/// Whether the envelope of a decoded line has Maelstrom's message number. O(length of the line).
-fn is_from_maelstrom(line: &[u8]) -> bool {
-    let envelope = str::from_utf8(line).unwrap_or_default().trim_ascii_start();
-    Pairs::new(envelope).any(|(name, _)| name.is("id"))
 }

@@ -63,6 +63,20 @@ impl<S: Product> Engine<S> {
         stamp_us: Option<u64>,
         now: Instant,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
+        let (accepted, stamp_us) = self.put_key(key, value, stamp_us, now)?;
+        self.judge_reads(key, stamp_us);
+        Ok((accepted, stamp_us))
+    }
+
+    /// [`Engine::write_key`] in the protocol that this node uses.
+    #[inline(always)]
+    fn put_key(
+        &mut self,
+        key: Value<'_>,
+        value: Option<Value<'_>>,
+        stamp_us: Option<u64>,
+        now: Instant,
+    ) -> Result<(Option<Accepted>, u64), WriteError> {
         #[cfg(feature = "alloc")]
         if self.uses_keyspace() {
             self.count_keyspace_write(|| keyspace::text_len(key) + value.map_or(0, keyspace::text_len));
@@ -138,7 +152,9 @@ impl<S: Product> Engine<S> {
     /// Applies an entry as a local change. The caller passes it on with [`Engine::on_accepted`].
     pub(crate) fn apply(&mut self, entry: &Entry<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         self.count_keyspace_write(|| keyspace::text_bytes(entry));
-        self.retry_with_eviction(now, |engine| engine.replica.apply(entry))
+        let accepted = self.retry_with_eviction(now, |engine| engine.replica.apply(entry))?;
+        self.judge_reads_by_entry(entry, None);
+        Ok(accepted)
     }
 
     /// Makes a change. On the heap, frees the space of dead entries and retries for as long as the store is full.

@@ -110,7 +110,6 @@ impl<S: Product> Engine<S> {
         // The map comes last, so that it never has a slot that the other tables cannot track.
         let slots = self.limits.keys + headroom.keys;
         self.plain.expiry.as_deref_mut().is_none_or(|expiry| expiry.try_grow(slots))
-            && self.reads.as_deref_mut().is_none_or(|reads| reads.try_grow(slots))
             && self.replica.store.map.try_grow(&self.limits, headroom)
     }
 }

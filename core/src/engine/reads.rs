@@ -1,307 +1,301 @@
-//! Counts stale reads of the key-value store: those that missed a write which was made before them.
+//! Counts stale reads of the key-value store: those that missed a write or deletion which was made before them.
 //!
-//! When such a write arrives, its timestamp shows which reads missed it. A write that is superseded on its way never
-//! arrives, as happens to most writes during a partition. The node then learns only its dot, so the reads that missed
-//! it are estimated: if a third of all changes never arrived, neither did the newest write for a third of the reads.
-//! The estimate covers only values that were later replaced, because no other key can have had a superseded write.
+//! The node keeps its latest reads in a ring. When a write arrives, its timestamp shows which reads of its key missed
+//! it. Any other read is either known to be fresh, or *unjudged*, for one of three reasons:
+//!
+//! - An earlier write may still be on its way. The node knows otherwise only once all members have agreed on a state
+//!   with a later write.
+//! - A write that is superseded on its way never arrives, as happens to most writes during a partition. The node learns
+//!   only that its dot was *skipped*, and neither its key nor its time.
+//! - The read has left the ring before the node could judge it.
 //!
 //! This module must never modify the store.
 
 use super::Engine;
-use crate::causality::{Entry, Row, RowId, Rows};
+use crate::causality::{Dot, Entry, Row, RowId};
 use crate::id::Value;
 use crate::replicated::{LwwMap, Product, Replicated as _};
-use crate::storage::{Buf, Limits, Part as _, Storage};
+use crate::storage::{Buf, Limits, Storage};
 
-/// Number of reads of missing keys that are tracked, over all keys.
-const TRACKED_MISSES: usize = 32;
+/// Maximum number of reads that are kept. A lower limit on keys reduces it.
+const READS_KEPT: usize = 1 << 16;
 
-/// The reads of one value: their number, the value's timestamp, and the times of the first and the last read on the
-/// hybrid clock. It is an array, because the operating system provides zeroed arrays without touching their memory.
-type Reads = [u64; 4];
-/// A read of a missing key: the key's hash, and the time. A time of 0 marks an unused record.
-type Miss = [u64; 2];
+/// How many reads a node has answered, and what it knows about them. The true number of stale reads is between `stale`
+/// and `stale + unjudged`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReadCounts {
+    pub all: u64,
+    pub stale: u64,
+    pub unjudged: u64,
+}
 
-/// Counts reads of the store and how many were stale. Tracks the reads of each key's current value, and the last 32
-/// reads of missing keys.
+/// What the writes that are known so far mean for a read.
+#[derive(Clone, Copy, Debug)]
+enum Finding {
+    /// No write is newer than what the read returned.
+    Current,
+    /// All newer writes were made after the read. This is the timestamp of the first.
+    Replaced {
+        at_us: u64,
+    },
+    Stale,
+}
+
+/// One read. All times are on the hybrid clock.
+#[derive(Clone, Copy, Debug)]
+struct Read {
+    /// The upper half of the key's hash. The whole hash selects the bucket.
+    key: u32,
+    /// The low bits of the number of the previous read in the same bucket.
+    previous: u32,
+    at_us: u64,
+    /// The timestamp of the value or tombstone that the read found; 0 if there was none.
+    found_us: u64,
+    finding: Finding,
+    /// All dots that were skipped since this read were made after this time. That is not maintained for dots which are
+    /// known to be younger than the read.
+    skipped_after_us: u64,
+}
+
+/// The latest write up to a row's frontier. The row's later dots were made after it.
+#[derive(Clone, Copy, Debug, Default)]
+struct LatestWrite {
+    /// Identifies the row, because another one may reuse its index.
+    row: u64,
+    stamp_us: u64,
+}
+
+/// The latest reads of the store, indexed by key.
 #[derive(Clone)]
-pub(crate) struct StaleReads<S: Storage> {
-    by_slot: S::PerKey<Reads>,
-    misses: Option<S::Keyed<[Miss; TRACKED_MISSES]>>,
-    /// The number of reads of missing keys so far, which selects the next record of `misses`.
-    missed: usize,
-    reads: u64,
-    /// Reads that missed a write which arrived later.
-    stale: u64,
-    /// The other reads of values that have been replaced.
-    replaced: u64,
-    /// The dots that this node had seen at the first read.
-    earlier_dots: u64,
-    /// The dots since the first read whose entries never arrived.
-    skipped_dots: u64,
+pub(crate) struct Reads<S: Storage> {
+    /// The latest reads. They are numbered from 1.
+    ring: S::PerKey<Read>,
+    /// For each bucket, the low bits of the number of its latest read. A full ring has one read per bucket.
+    buckets: S::PerKey<u32>,
+    latest_writes: S::PerRow<LatestWrite>,
+    /// The timestamp of the newest known write.
+    newest_us: u64,
+    /// Every write up to this timestamp has arrived, or was skipped.
+    complete_us: u64,
+    /// `unjudged` counts only the reads that have left the ring.
+    counts: ReadCounts,
 }
 
-opaque_debug!(impl[S: Storage] StaleReads<S>, "StaleReads");
-
-/// The number of a row's dots that this node has seen.
-fn dots(row: &Row) -> u64 {
-    row.frontier + row.beyond().count() as u64
-}
-
-fn all_dots<S: Storage>(rows: &Rows<S>) -> u64 {
-    rows.iter().map(|(_, row)| dots(row)).fold(0, u64::saturating_add)
-}
+opaque_debug!(impl[S: Storage] Reads<S>, "Reads");
 
 impl<S: Product> Engine<S> {
     /// Returns a key's slot and tracks the read.
     pub(crate) fn read(&mut self, key: Value<'_>) -> Option<u32> {
+        let complete_us = self.reads.as_deref().map(|reads| self.complete_us(reads));
         let map = &self.replica.store.map;
-        let found = map.find(key);
+        let slot = map.find(key);
 
-        if let Some(reads) = self.reads.as_deref_mut() {
-            if reads.reads == 0 {
-                reads.earlier_dots = all_dots(&self.replica.causality.rows);
-            }
-            reads.read(map, key, found, self.replica.causality.clock.read());
+        if let Some((reads, complete_us)) = self.reads.as_deref_mut().zip(complete_us) {
+            let found_us = slot.and_then(|at| map.outline(at)).map_or(0, |(_, _, stamp_us)| stamp_us);
+            reads.complete_us = complete_us;
+            reads.record(key.hash(), found_us, self.replica.causality.clock.read());
         }
-        found
+        slot
     }
 
-    /// Checks tracked reads against a merged entry that was made elsewhere or earlier: see [`StaleReads::check_write`].
-    #[inline]
-    pub(crate) fn detect_stale_reads(&mut self, entry: &Entry<'_>) {
-        if let Some(reads) = self.reads.as_deref_mut() {
-            reads.check_write(&self.replica.store.map, entry);
-        }
-    }
-
-    /// Counts the dots that a skip has added to a row, given the row `before` it.
-    pub(super) fn count_skipped_dots(&mut self, row: RowId, before: &Row) {
-        if let Some(reads) = self.reads.as_deref_mut().filter(|reads| reads.reads > 0) {
-            let added = dots(self.replica.causality.rows.get(row)).saturating_sub(dots(before));
-            reads.skipped_dots = reads.skipped_dots.saturating_add(added);
+    /// The timestamp up to which this node has seen all writes. A member that has agreed on a state stamps its later
+    /// writes after all in that state.
+    fn complete_us(&self, reads: &Reads<S>) -> u64 {
+        if !self.gossip.has_peers() {
+            self.replica.causality.clock.read()
+        } else if self.is_settled() {
+            reads.newest_us
+        } else {
+            reads.complete_us
         }
     }
 
-    /// The number of reads, and an estimate of how many were stale. O(rows).
-    pub(crate) fn read_counts(&self) -> (u64, u64) {
-        let Some(reads) = self.reads.as_deref() else { return (0, 0) };
-
-        let dots = all_dots(&self.replica.causality.rows).saturating_sub(reads.earlier_dots);
-        let unseen = reads.replaced.saturating_mul(reads.skipped_dots) / dots.max(reads.skipped_dots).max(1);
-        (reads.reads, reads.stale + unseen)
-    }
-}
-
-impl<S: Storage> StaleReads<S> {
-    /// Creates an empty tracker. Call [`StaleReads::init`] next.
+    /// The tracker, unless there has been no read for a change to affect.
     #[inline(always)]
-    pub(super) fn uninit(limits: &Limits) -> Self {
-        Self {
-            by_slot: S::PerKey::with_limit(limits.keys),
-            misses: S::Keyed::new([[0; 2]; TRACKED_MISSES]),
-            missed: 0,
-            reads: 0,
-            stale: 0,
-            replaced: 0,
-            earlier_dots: 0,
-            skipped_dots: 0,
-        }
+    fn reads_in_use(&mut self) -> Option<&mut Reads<S>> {
+        self.reads.as_deref_mut().filter(|reads| LwwMap::<S>::IS_THERE && reads.counts.all > 0)
     }
 
-    /// Initializes the per-slot table in place.
-    pub(super) fn init(&mut self, limits: &Limits) {
-        self.by_slot.fill_to(limits.keys, [0; 4]);
-    }
-
-    /// Extends the per-slot table to `slots`. Returns false if the memory is not available.
-    pub(super) fn try_grow(&mut self, slots: usize) -> bool {
-        let has_grown = self.by_slot.try_grow(slots);
-        if has_grown && let Some(last) = slots.checked_sub(1) {
-            self.by_slot.grown_to(last, [0; 4]);
-        }
-        has_grown
-    }
-
-    /// Tracks a read of `slot` at `now_us` on the hybrid clock. O(1).
-    fn read(&mut self, map: &LwwMap<S>, key: Value<'_>, slot: Option<u32>, now_us: u64) {
-        self.reads += 1;
-
-        match slot.and_then(|at| Some((self.by_slot.get_mut(at as usize)?, map.outline(at)?))) {
-            Some(([count, value_us, first_us, last_us], (_, _, stamp_us))) => {
-                let is_first_read_of_value = *count == 0 || *value_us != stamp_us;
-                if is_first_read_of_value {
-                    self.replaced += *count;
-                    *count = 0;
-                    *value_us = stamp_us;
-                    *first_us = now_us;
-                }
-                *count += 1;
-                *last_us = now_us;
-            }
-            None => {
-                if let Some(misses) = &mut self.misses {
-                    misses[self.missed % TRACKED_MISSES] = [key.hash(), now_us];
-                }
-                self.missed += 1;
-            }
-        }
-    }
-
-    /// Counts the reads that a merged write makes stale. O(1), with no lookup if there have been no reads.
+    /// Checks the reads of `key` against a write or deletion.
     #[inline]
-    fn check_write(&mut self, map: &LwwMap<S>, entry: &Entry<'_>) {
-        if LwwMap::<S>::IS_THERE && self.reads > 0 && LwwMap::<S>::owns(entry.tag) {
-            self.count_stale(map, entry);
+    pub(super) fn judge_reads(&mut self, key: Value<'_>, stamp_us: u64) {
+        if let Some(reads) = self.reads_in_use() {
+            reads.judge(key.hash(), stamp_us);
         }
     }
 
-    #[inline(never)]
-    fn count_stale(&mut self, map: &LwwMap<S>, entry: &Entry<'_>) {
-        // In both writes and deletions, the key is the first argument and the timestamp is the last.
-        let [key, .., stamp] = entry.args() else { return };
-        let Some(key) = key.as_value() else { return };
-        let Some(stamp_us) = stamp.as_unsigned() else { return };
-
-        self.count_stale_misses(key, stamp_us);
-        if let Some(slot) = map.find(key) {
-            self.count_stale_hits(slot, stamp_us);
-        }
-    }
-
-    /// Counts the reads that did not find `key`, although it was written earlier, at `stamp_us`.
+    /// [`Engine::judge_reads`], if `entry` is a write or deletion. `dot` is given for a peer's entry.
     #[inline]
-    fn count_stale_misses(&mut self, key: Value<'_>, stamp_us: u64) {
-        let hash = key.hash();
-        for [missed_hash, read_us] in self.misses.iter_mut().flat_map(|misses| &mut **misses) {
-            if *missed_hash == hash && stamp_us < *read_us {
-                *read_us = 0;
-                self.stale += 1;
-            }
-        }
-    }
-
-    /// Counts the reads of a slot that returned an older value after a write at `stamp_us`.
-    #[inline]
-    fn count_stale_hits(&mut self, slot: u32, stamp_us: u64) {
-        let Some(reads) = self.by_slot.get_mut(slot as usize) else { return };
-        let [count, value_us, first_us, last_us] = *reads;
-        if count == 0 || value_us >= stamp_us {
+    pub(super) fn judge_reads_by_entry(&mut self, entry: &Entry<'_>, dot: Option<Dot>) {
+        if self.reads_in_use().is_none() || !LwwMap::<S>::owns(entry.tag) {
             return;
         }
 
-        let reads_before_write = match stamp_us.checked_sub(first_us) {
-            None => 0,
-            Some(_) if stamp_us >= last_us => count,
-            // The reads between the first and the last are assumed to be evenly spaced.
-            Some(elapsed_us) => 1 + (count - 1).saturating_mul(elapsed_us) / (last_us - first_us),
-        };
-        self.stale += count - reads_before_write;
-        self.replaced += reads_before_write;
-        *reads = [0; 4];
+        // In both writes and deletions, the key is the first argument and the timestamp is the last.
+        let [key, .., stamp] = entry.args() else { return };
+        let Some((key, stamp_us)) = key.as_value().zip(stamp.as_unsigned()) else { return };
+        self.judge_reads(key, stamp_us);
+
+        if let Some((reads, dot)) = self.reads.as_deref_mut().zip(dot) {
+            reads.record_write(dot, self.replica.causality.rows.get(dot.row), stamp_us);
+        }
     }
 
-    /// Clears the reads of a freed slot, which another key may reuse.
-    pub(crate) fn clear_slot(&mut self, slot: u32) {
-        // Clearing an unused record would make its page resident.
-        if let Some([count, ..]) = self.by_slot.get_mut(slot as usize).filter(|[count, ..]| *count > 0) {
-            *count = 0;
+    /// Records a skip that may have added dots to a row, given the row `before` it.
+    pub(super) fn record_skip_for_reads(&mut self, row: RowId, before: &Row) {
+        let dots = |row: &Row| row.frontier + row.beyond().count() as u64;
+        let has_added_dots = dots(self.replica.causality.rows.get(row)) > dots(before);
+        if has_added_dots && let Some(reads) = self.reads_in_use() {
+            reads.record_skip(reads.latest_write_us(row, before));
         }
+    }
+
+    /// O(reads kept · log(reads kept)).
+    pub(crate) fn read_counts(&self) -> ReadCounts {
+        self.reads.as_deref().map(|reads| reads.counts(self.complete_us(reads))).unwrap_or_default()
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::causality::Dot;
-    use crate::replicated::{Outcome, Replica};
-    use crate::storage::Tiny;
-    use std::vec::Vec;
-
-    /// A test node that tracks its clients' reads, and receives a peer's writes in the row `other`.
-    struct Reader {
-        replica: Replica<Tiny>,
-        reads: StaleReads<Tiny>,
-        other: RowId,
-        seq: u64,
-    }
-
-    impl Reader {
-        fn new() -> Self {
-            let mut replica = Replica::new(&Tiny::LIMITS, 0);
-            replica.causality.members.set("b", ["a", "b"].into_iter()).unwrap();
-            replica.begin(5).unwrap();
-            let a = replica.causality.members.find("a").unwrap();
-            let other = replica.causality.rows.find_or_add(a, 7, "a").unwrap();
-            let mut reads = StaleReads::uninit(&Tiny::LIMITS);
-            reads.init(&Tiny::LIMITS);
-            Self { replica, reads, other, seq: 0 }
-        }
-
-        fn counts(&self) -> (u64, u64) {
-            (self.reads.reads, self.reads.stale)
-        }
-
-        /// Merges a write from the other node.
-        fn write(&mut self, key: i64, stamp_us: u64) -> Outcome {
-            self.seq += 1;
-            let entry = LwwMap::<Tiny>::write(Value::Int(key), Value::Int(self.seq.cast_signed()), stamp_us);
-            let outcome = self.replica.merge(Dot { row: self.other, seq: self.seq }, &entry);
-            self.reads.check_write(&self.replica.store.map, &entry);
-            outcome
-        }
-
-        /// Reads a key as a client. Returns whether the key exists.
-        fn read(&mut self, key: i64, now_us: u64) -> bool {
-            let map = &self.replica.store.map;
-            let found = map.find(Value::Int(key));
-            self.reads.read(map, Value::Int(key), found, now_us);
-            found.is_some()
+impl<S: Storage> Reads<S> {
+    /// Creates an empty tracker. Call [`Reads::init`] next.
+    #[inline(always)]
+    pub(super) fn uninit(limits: &Limits) -> Self {
+        Self {
+            ring: S::PerKey::with_limit(limits.keys.min(READS_KEPT)),
+            buckets: S::PerKey::with_limit(limits.keys.min(READS_KEPT)),
+            latest_writes: S::PerRow::with_limit(limits.rows),
+            newest_us: 0,
+            complete_us: 0,
+            counts: ReadCounts::default(),
         }
     }
 
-    #[test]
-    fn stale_reads_are_counted_once() {
-        let mut reader = Reader::new();
-
-        // Reads of missing keys.
-        assert!(!reader.read(1, 100) && !reader.read(1, 100) && !reader.read(2, 100));
-        assert_eq!(reader.write(1, 100), Outcome::News);
-        assert_eq!(reader.counts(), (3, 0), "a write with the same timestamp should not make a read stale");
-        assert_eq!(reader.write(1, 40), Outcome::Covered);
-        assert_eq!(reader.counts(), (3, 2));
-        assert_eq!(reader.write(1, 50), Outcome::Covered);
-        assert_eq!(reader.counts(), (3, 2), "each stale read should be counted once");
-
-        // Reads of an existing key.
-        assert!([200, 210, 220].map(|now| reader.read(1, now)).iter().all(|found| *found));
-        assert_eq!(reader.write(1, 100), Outcome::Covered);
-        assert_eq!(reader.counts(), (6, 2), "a write no newer than the value read should not make a read stale");
-        assert_eq!(reader.write(1, 205), Outcome::News);
-        assert_eq!(reader.counts(), (6, 4), "the reads at 210 and 220 missed the write and should count as stale");
-        assert_eq!(reader.write(1, 220), Outcome::News);
-        assert_eq!(reader.counts(), (6, 4));
+    /// Initializes the buckets in place.
+    pub(super) fn init(&mut self, limits: &Limits) {
+        self.buckets.fill_to(limits.keys.min(READS_KEPT), 0);
     }
 
-    #[test]
-    fn all_reads_of_a_value_after_a_missed_write_are_stale() {
-        let mut reader = Reader::new();
-        reader.write(1, 1);
-        assert!((1..=1_000).all(|step| reader.read(1, 10 * step)));
-        reader.write(1, 2_505);
-        assert_eq!(reader.counts(), (1_000, 750));
+    /// The index in the ring of the read that has `age` later ones.
+    fn index(&self, age: usize) -> Option<usize> {
+        let number = self.counts.all.checked_sub(age as u64 + 1).filter(|_| age < self.ring.len())?;
+        Some(number.checked_rem(self.buckets.len() as u64)? as usize)
     }
 
-    #[test]
-    fn last_32_reads_of_missing_keys_are_tracked() {
-        let mut reader = Reader::new();
-        assert!(!reader.read(2, 1_000));
-        for key in 10..43 {
-            assert!(!reader.read(key, 1_000));
+    fn get(&self, age: usize) -> Option<&Read> {
+        self.ring.get(self.index(age)?)
+    }
+
+    fn get_mut(&mut self, age: usize) -> Option<&mut Read> {
+        let index = self.index(age)?;
+        self.ring.get_mut(index)
+    }
+
+    fn bucket(&mut self, hash: u64) -> Option<&mut u32> {
+        let index = hash.checked_rem(self.buckets.len() as u64)?;
+        self.buckets.get_mut(index as usize)
+    }
+
+    /// Adds a read, which replaces the oldest one of a full ring.
+    fn record(&mut self, hash: u64, found_us: u64, at_us: u64) {
+        let is_oldest_lost = self.ring.len() == self.buckets.len()
+            && self.ring.len().checked_sub(1).is_some_and(|oldest| self.is_unjudged(oldest, self.complete_us));
+        self.counts.unjudged += u64::from(is_oldest_lost);
+        self.counts.all += 1;
+
+        let number = self.counts.all;
+        let Some(latest) = self.bucket(hash) else { return };
+        let previous = core::mem::replace(latest, number as u32);
+
+        let key = (hash >> 32) as u32;
+        let read = Read { key, previous, at_us, found_us, finding: Finding::Current, skipped_after_us: u64::MAX };
+        let index = (number - 1) % self.buckets.len() as u64;
+        if let Some(place) = self.ring.grown_to(index as usize, read) {
+            *place = read;
         }
-        // The reads of keys 2 and 10 are no longer tracked.
-        let counted: Vec<_> = [2, 10, 11, 12, 41].map(|key| (reader.write(key, 60), reader.counts().1)).into();
-        assert_eq!(counted, [0, 0, 1, 2, 3].map(|stale| (Outcome::News, stale)));
-        assert_eq!(reader.counts().0, 34);
+    }
+
+    /// Updates the findings for the reads of a key. O(reads of the key since its previous write).
+    #[inline(never)]
+    fn judge(&mut self, hash: u64, stamp_us: u64) {
+        self.newest_us = self.newest_us.max(stamp_us);
+
+        let latest = self.counts.all as u32;
+        let age_of = |number: u32| latest.wrapping_sub(number) as usize;
+        let mut next = self.bucket(hash).map(|number| age_of(*number));
+        while let Some(age) = next
+            && let Some(read) = self.get_mut(age)
+        {
+            // The numbers wrap, so only a growing age ensures that the walk ends.
+            next = Some(age_of(read.previous)).filter(|older| *older > age);
+            if read.key != (hash >> 32) as u32 || read.found_us >= stamp_us {
+                continue;
+            }
+
+            let has_missed_write = stamp_us < read.at_us;
+            match read.finding {
+                Finding::Stale if has_missed_write => {}
+                _ if has_missed_write => {
+                    read.finding = Finding::Stale;
+                    self.counts.stale += 1;
+                }
+                // An earlier write has already settled this read and all older ones.
+                Finding::Stale => break,
+                Finding::Replaced { at_us } if at_us <= stamp_us => break,
+                Finding::Current | Finding::Replaced { .. } => read.finding = Finding::Replaced { at_us: stamp_us },
+            }
+        }
+    }
+
+    /// Records a peer's write, given its `row` after the merge.
+    fn record_write(&mut self, dot: Dot, row: &Row, stamp_us: u64) {
+        if dot.seq == row.frontier
+            && let Some(latest) = self.latest_writes.grown_to(dot.row.at(), LatestWrite::default())
+        {
+            *latest = LatestWrite { row: row.term(1), stamp_us };
+        }
+    }
+
+    /// A time before all dots beyond the frontier of `row`.
+    fn latest_write_us(&self, id: RowId, row: &Row) -> u64 {
+        let latest = self.latest_writes.get(id.at()).filter(|latest| latest.row == row.term(1));
+        latest.map_or(0, |latest| latest.stamp_us).max(self.complete_us)
+    }
+
+    /// Records that dots were skipped which were made after `after_us`. O(reads since then), but repeating it is O(1).
+    fn record_skip(&mut self, after_us: u64) {
+        for age in 0..self.ring.len() {
+            match self.get_mut(age) {
+                Some(read) if after_us < read.at_us.min(read.skipped_after_us) => read.skipped_after_us = after_us,
+                Some(_) | None => break,
+            }
+        }
+    }
+
+    /// Whether the read of this age is not known to be stale, but may be. O(log(reads kept)).
+    fn is_unjudged(&self, age: usize, complete_us: u64) -> bool {
+        let Some(read) = self.get(age) else { return false };
+        match read.finding {
+            Finding::Stale => false,
+            _ if read.at_us > complete_us => true,
+            Finding::Current => false,
+            // A write of this key can be skipped only after the write that supersedes it.
+            Finding::Replaced { at_us } => {
+                self.last_read_until(at_us).is_some_and(|last| last.skipped_after_us < read.at_us)
+            }
+        }
+    }
+
+    /// The latest read that is not after `until_us`.
+    fn last_read_until(&self, until_us: u64) -> Option<&Read> {
+        let (newer, older) = self.ring.split_at_checked(self.index(0)? + 1)?;
+        [newer, older].into_iter().find_map(|reads| {
+            let count = reads.partition_point(|read| read.at_us <= until_us);
+            reads.get(count.checked_sub(1)?)
+        })
+    }
+
+    fn counts(&self, complete_us: u64) -> ReadCounts {
+        let in_ring = (0..self.ring.len()).filter(|age| self.is_unjudged(*age, complete_us)).count();
+        ReadCounts { unjudged: self.counts.unjudged + in_ring as u64, ..self.counts }
     }
 }

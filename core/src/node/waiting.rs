@@ -55,13 +55,13 @@ impl<S: Application> Node<S> {
             Some(_) | None => return member.reject_unanswerable(),
         };
 
-        self.answer_before_init(now, &message, in_reply_to);
+        self.answer_before_init(now, line, &message, in_reply_to);
         Ok(())
     }
 
     /// Executes a request and prepares its reply.
-    fn answer_before_init(&mut self, now: Now, message: &Message<'_>, in_reply_to: i64) {
-        match self.handle_init(now, message) {
+    fn answer_before_init(&mut self, now: Now, line: &[u8], message: &Message<'_>, in_reply_to: i64) {
+        match self.handle_init(now, line, message) {
             Ok(()) => self.member.reply.answer = Answer::Done(Done::Init),
             Err(problem) => self.member.reply_with_error(problem, message),
         }
@@ -76,7 +76,7 @@ impl<S: Application> Node<S> {
     }
 
     /// Handles `init`, and rejects any other request.
-    fn handle_init(&mut self, now: Now, message: &Message<'_>) -> Result<(), Problem> {
+    fn handle_init(&mut self, now: Now, line: &[u8], message: &Message<'_>) -> Result<(), Problem> {
         if message.kind != Some(Kind::Init) {
             return Err(Problem::NotInitialised);
         }
@@ -84,6 +84,9 @@ impl<S: Application> Node<S> {
 
         let Engine { replica, limits, config, .. } = &mut self.member.engine;
         client::init(message, &mut replica.causality.members, limits)?;
+        if let Some(protocol) = self.member.protocol.as_deref_mut() {
+            protocol.record_init(line, replica.causality.members.len());
+        }
 
         // A node with a disk starts its incarnation in `Recovery::finish`.
         if !config.durable {

@@ -51,6 +51,16 @@ impl<'a> Pairs<'a> {
     }
 }
 
+/// The number that Maelstrom gives each message of a run, from the envelope of a decoded line. O(length of the line).
+#[must_use]
+pub fn envelope_id(line: &[u8]) -> Option<i64> {
+    let envelope = str::from_utf8(line).unwrap_or_default().trim_ascii_start();
+    Pairs::new(envelope).find_map(|pair| match pair {
+        (key, Token::Int(id)) if key.is("id") => Some(id),
+        _ => None,
+    })
+}
+
 impl<'a> Iterator for Pairs<'a> {
     type Item = (Str<'a>, Token<'a>);
 

@@ -916,8 +916,9 @@ fn bench_stats_add_reads_staleness_and_convergence() {
         "keys_stored",
         "reads",
         "stale_reads",
-        "convergence_ms_median",
-        "convergence_ms_max",
+        "unjudged_reads",
+        "confirmed_ms_median",
+        "confirmed_ms_max",
         "arrival_ms_median",
         "arrival_ms_max",
     ];
@@ -928,7 +929,7 @@ fn bench_stats_add_reads_staleness_and_convergence() {
         assert_keys(&stats, &keys);
         assert_eq!(stats.kind(), "bench_stats_ok");
         assert_eq!(keys.map(|key| stats.field(key).as_i64().unwrap_or(-1))[..6], counts, "{}", stats.text);
-        assert!(stats.integer("convergence_ms_median") <= stats.integer("convergence_ms_max"), "{}", stats.text);
+        assert!(stats.integer("confirmed_ms_median") <= stats.integer("confirmed_ms_max"), "{}", stats.text);
     };
 
     assert_stats(&mut node, [0, 0, 0, 0, 0, 0]);

@@ -170,9 +170,6 @@ impl<S: Product> Context<'_, S> {
         if is_visible && let Some(journal) = &mut self.journal {
             journal.touched(dot.row, u64::MAX, self.now);
         }
-        if let Some(reads) = &mut self.reads {
-            reads.clear_slot(at);
-        }
 
         self.replica.store.map.free_dead(&self.replica.causality, at);
         #[cfg(feature = "alloc")]
@@ -408,11 +405,7 @@ impl<S: Product> Engine<S> {
             return false;
         }
 
-        map.compact(count, |at| {
-            if let Some(reads) = self.reads.as_deref_mut() {
-                reads.clear_slot(at);
-            }
-        })
+        map.compact(count)
     }
 
     /// See [`ServiceApi::purge_backlog`](crate::ServiceApi::purge_backlog). The record of a small member repeats its

@@ -49,7 +49,6 @@ mod wall_clocks;
 use crate::causality::Sum;
 use crate::engine::Engine;
 use crate::engine::events::Events;
-use crate::engine::reads::StaleReads;
 use crate::gossip::{Gossip, Incoming};
 use crate::id::NodeIndex;
 use crate::journal::Journal;
@@ -178,7 +177,6 @@ struct Context<'e, S: Product> {
     journal: Option<&'e mut Journal<S>>,
     /// `None` if the driver wants no events.
     events: Option<&'e mut Events<S>>,
-    reads: Option<&'e mut StaleReads<S>>,
     now: Instant,
 }
 
@@ -254,7 +252,6 @@ impl<S: Product> Engine<S> {
             gossip: &mut self.gossip,
             journal: self.journal.as_deref_mut(),
             events: self.config.events.then_some(&mut self.events),
-            reads: self.reads.as_deref_mut(),
             now,
         })
     }

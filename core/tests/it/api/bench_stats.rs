@@ -107,11 +107,11 @@ fn a_write_behind_a_partition_counts_with_its_age() {
     sim.partition(&[0]);
     write(&mut sim, 0, 0);
     sim.run_for_ms(3_000);
-    assert_eq!(reported_ms(&mut sim, 0, "convergence"), [3_000; 2]);
+    assert_eq!(reported_ms(&mut sim, 0, "confirmed"), [3_000; 2]);
 
     sim.heal();
     sim.fall_silent(60_000);
-    let converged_ms = reported_ms(&mut sim, 0, "convergence");
+    let confirmed_ms = reported_ms(&mut sim, 0, "confirmed");
     sim.run_for_ms(3_000);
-    assert_eq!(reported_ms(&mut sim, 0, "convergence"), converged_ms);
+    assert_eq!(reported_ms(&mut sim, 0, "confirmed"), confirmed_ms);
 }

@@ -446,24 +446,6 @@ fn a_read_is_stale_if_an_earlier_write_arrives_later() {
 }
 
 #[test]
-fn superseded_writes_make_only_reads_of_replaced_values_stale() {
-    let mut bench = Bench::start(&["n1", "n2"], Config { incarnation: 5, ..Config::default() });
-    for key in ["constant", "changing"] {
-        bench.ask(&json!({"type": "write", "key": key, "value": 0}));
-    }
-
-    for key in ["constant", "changing"].repeat(10) {
-        assert_eq!(bench.ask(&json!({"type": "kv_read", "key": key}))["value"], 0);
-    }
-    bench.pass(100, 100);
-
-    // Only the last of five writes arrives, and it is later than all reads.
-    let data = json!([["n2@9", 0, [4], ["w", "changing", 5, WALL_US + 50_000]]]);
-    bench.send("n2", &json!({"type": "gossip", "inc": 9, "data": data, "digest": {"n2@9": 5}}));
-    assert_eq!(bench.ask(&json!({"type": "bench_stats"}))["stale_reads"], 8);
-}
-
-#[test]
 fn unanswered_lines_before_init_are_counted() {
     let mut bench = Bench::new(Config { incarnation: 7, ..Config::default() });
     let now = bench.now;

@@ -10,3 +10,4 @@ mod local;
 mod long_texts;
 mod named;
 mod own_table;
+mod stale_reads;

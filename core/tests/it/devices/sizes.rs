@@ -29,8 +29,8 @@ macro_rules! assert_sizes {
 #[test]
 fn fixed_storage_node_sizes_are_stable() {
     assert_sizes! {
-        Node<Tiny>: 23_088 + FAST,
-        Node<Small>: 301_152 + FAST,
+        Node<Tiny>: 23_408 + FAST,
+        Node<Small>: 307_808 + FAST,
     }
 }
 

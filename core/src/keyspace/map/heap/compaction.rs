@@ -15,9 +15,8 @@ impl<S: Storage> LwwMap<S> {
         self.keyspace_reader().map_or(0, |reader| reader.packed.moved_keys)
     }
 
-    /// Removes up to `count` free slots from each table, and returns whether there were any. `dropped` receives the
-    /// numbers of the slots that no longer exist.
-    pub(in crate::keyspace) fn compact(&mut self, count: usize, mut dropped: impl FnMut(u32)) -> bool {
+    /// Removes up to `count` free slots from each table, and returns whether there were any.
+    pub(in crate::keyspace) fn compact(&mut self, count: usize) -> bool {
         let before = self.free_slots();
         for _ in 0..count.min(self.free.len as usize) {
             let last = self.slots() - 1;
@@ -25,7 +24,6 @@ impl<S: Storage> LwwMap<S> {
                 self.move_slot(last, self.free.first);
             }
             self.drop_last_slot();
-            dropped(last);
         }
 
         if let Some(mut editor) = self.editor() {
