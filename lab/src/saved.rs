@@ -12,8 +12,13 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, &'static str> {
     }
 }
 
-/// Reads and [decodes](decode) a file. The error does not name the file.
+/// Replaces each CRLF and each bare CR with LF.
+pub(crate) fn unify_line_ends(text: &str) -> String {
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// Reads and [decodes](decode) a file, and unifies its line ends. The error does not name the file.
 pub(crate) fn read(path: &Path) -> Result<String, String> {
     let bytes = fs::read(path).map_err(|error| error.to_string())?;
-    Ok(decode(&bytes)?.into_owned())
+    Ok(unify_line_ends(&decode(&bytes)?))
 }

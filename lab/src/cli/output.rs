@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::host;
-use crate::settings::Settings;
+use crate::settings::{SECOND, Settings};
 
 /// Points `latest` at this run's results. The link is only a convenience, so errors are ignored.
 pub(super) fn link_latest(results: &Path, folder: &Path) {
@@ -23,6 +23,18 @@ pub(super) fn print(text: &str) -> Result<(), String> {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(format!("stdout: {error}")),
         Ok(()) | Err(_) => Ok(()),
     }
+}
+
+/// Warns of scheduled events that the run will not reach.
+pub(super) fn warn_of_late_events(settings: &Settings) -> Result<(), String> {
+    let times = settings.faults.schedule.iter().map(|event| event.at_us);
+    let Some(first_us) = times.filter(|at_us| *at_us > settings.time_limit_us).min() else { return Ok(()) };
+
+    let [first, limit] = [first_us, settings.time_limit_us].map(|us| us as f64 / SECOND as f64);
+    print(&format!(
+        "Warning: The faults scheduled from {first} s on are skipped, because the load ends at {limit} s. Raise \
+         --time-limit.\n"
+    ))
 }
 
 pub(super) fn is_coloured() -> bool {

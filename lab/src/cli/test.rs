@@ -15,7 +15,7 @@ use super::about::about;
 use super::candidate::{Candidate, Selection, select};
 use super::interrupt;
 use super::options::RunOptions;
-use super::output::{is_coloured, link_latest, new_folder, print, width};
+use super::output::{is_coloured, link_latest, new_folder, print, warn_of_late_events, width};
 use super::shrink::{self, Time, Trials};
 use super::{End, fresh_seed, host, replay, this_command_with};
 use crate::bench::{Bench, Progress};
@@ -133,6 +133,7 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
     let Options { run, bin, bin_for, interval, args, .. } = options;
     let selection = Selection { run, bin: bin.as_deref(), bin_for, interval: *interval, args };
     let (candidate, settings) = select(&selection, settings)?;
+    warn_of_late_events(&settings)?;
 
     let stop = interrupt::listen()?;
     test_each(options, &settings, requests.as_deref(), &candidate, &stop)

@@ -24,7 +24,7 @@ pub(super) fn decode(page: &[u8]) -> Result<String, String> {
         },
     };
 
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let text = saved::unify_line_ends(&text);
     Ok(if is_html(&text) { visible_text(&text) } else { text })
 }
 

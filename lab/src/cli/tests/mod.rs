@@ -5,6 +5,7 @@ mod experiments;
 mod last_line;
 mod learners;
 mod maelstrom;
+mod schedules;
 mod starters;
 mod unfinished;
 
