@@ -198,7 +198,8 @@ pub(crate) enum Outcome {
         /// The error text.
         text: String,
     },
-    /// The operation may have taken effect: it timed out, or got a malformed reply or an indefinite error.
+    /// The client cannot tell whether the operation took effect: it timed out, or got a malformed reply, an indefinite
+    /// error or an error that the client does not handle.
     Info {
         /// Why the outcome is unknown.
         why: Doubt,
@@ -212,6 +213,9 @@ pub(crate) enum Doubt {
     InFlight,
     /// Maelstrom's client accepts the reply, but the lab cannot judge it unless it meets this requirement.
     LabRequires(&'static str),
+    /// The reply was an error, and Maelstrom's client of this workload crashes on any. If the error `is_definite`, the
+    /// lab still requires that the operation had no effect.
+    ClientCrashed { code: i64, text: String, is_definite: bool },
     /// A timeout, a malformed reply or an indefinite error, described for the user.
     Other(String),
 }
@@ -227,6 +231,7 @@ impl std::fmt::Display for Doubt {
         match self {
             Self::InFlight => f.write_str("still in flight when the run ended"),
             Self::LabRequires(requirement) => write!(f, "only the lab requires {requirement}"),
+            Self::ClientCrashed { code, text, .. } => write!(f, "error {code}: {text}"),
             Self::Other(description) => f.write_str(description),
         }
     }
@@ -291,10 +296,19 @@ impl Op {
         }
     }
 
-    /// Whether the operation may have taken effect: it was acknowledged, or its outcome is unknown.
+    /// The code and the text of a definite error, whether or not the client has survived it.
+    pub(crate) fn rejection(&self) -> Option<(i64, &str)> {
+        match &self.outcome {
+            Outcome::Fail { code, text }
+            | Outcome::Info { why: Doubt::ClientCrashed { code, text, is_definite: true } } => Some((*code, text)),
+            Outcome::Ok { .. } | Outcome::Info { .. } => None,
+        }
+    }
+
+    /// Whether the operation may have taken effect, because no definite error has rejected it.
     #[must_use]
     pub(crate) fn may_have_happened(&self) -> bool {
-        !matches!(self.outcome, Outcome::Fail { .. })
+        self.rejection().is_none()
     }
 }
 

@@ -417,6 +417,12 @@ impl Clients {
             self.acknowledged += 1;
         }
 
+        // As in Maelstrom, a new client replaces one that has crashed.
+        let worker = self.history.ops[op].client;
+        if matches!(outcome, Outcome::Info { why: Doubt::ClientCrashed { .. } }) && worker < self.workers.len() {
+            self.workers[worker].id = self.open();
+        }
+
         // Delay an operation that was waiting for this client by a microsecond. It then follows everything that nodes
         // do at this instant, as it will in a replay.
         if self.recorded.is_none() && self.free <= 1 {

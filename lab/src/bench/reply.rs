@@ -74,14 +74,19 @@ fn bad<T>(detail: impl Into<String>) -> Read<T> {
     Err((Violation::BadReply, detail.into()))
 }
 
-/// Parses an `error` body into a definite failure or an unknown outcome.
-pub(super) fn error(fields: &Fields<'_>) -> Read<Outcome> {
+/// Parses an `error` body into the outcome that the workload's client records.
+pub(super) fn error(call: &Call, settings: &Settings, fields: &Fields<'_>) -> Read<Outcome> {
     let Some(code) = fields.int("code") else { return bad("an error without an integer \"code\"") };
     let text = fields.text("text").unwrap_or_default().into_owned();
 
     // After a timeout (0), a crash (13) or a code that Maelstrom does not define, the operation may have taken effect.
     let is_definite = matches!(code, 1 | 10..=12 | 14 | 20..=22 | 30);
-    let outcome = if is_definite {
+    let data_type = settings.workload.data_type();
+    let outcome = if let Some(answer) = data_type.answer_of_error(call, code) {
+        Outcome::Ok { answer }
+    } else if !data_type.handles_errors() {
+        Outcome::Info { why: Doubt::ClientCrashed { code, text, is_definite } }
+    } else if is_definite {
         Outcome::Fail { code, text }
     } else {
         Outcome::Info { why: Doubt::Other(format!("error {code}: {text}")) }
@@ -148,6 +153,8 @@ pub(super) fn is_kind(fields: &Fields<'_>, kind: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use std::assert_matches;
+
+    use clap::ValueEnum as _;
 
     use super::*;
     use crate::history::Micro;
@@ -243,6 +250,25 @@ mod tests {
         assert_eq!(empty, Ok(Answer::Messages(vec![(1, vec![])])));
         let id = |id| read(&Call::Generate, Workload::UniqueIds, &format!(r#"{{"type":"generate_ok","id":{id}}}"#));
         assert_ne!(id("[0,1]").unwrap(), id("18446744073709551615").unwrap());
-        assert_matches!(error(&serde_json::from_str(r#"{"code":1000}"#).unwrap()), Ok(Outcome::Info { .. }));
+        let custom = serde_json::from_str(r#"{"code":1000}"#).unwrap();
+        assert_matches!(error(&Call::Read, &Settings::default(), &custom), Ok(Outcome::Info { .. }));
+    }
+
+    #[test]
+    fn only_the_clients_of_maelstroms_counters_and_g_set_crash_on_an_error() {
+        for code in [11, 13] {
+            let body = format!(r#"{{"code":{code}}}"#);
+            let crashes = |workload: &&Workload| {
+                let settings = Settings { workload: **workload, ..Settings::default() };
+                let outcome = error(&Call::Read, &settings, &serde_json::from_str(&body).unwrap());
+                matches!(outcome, Ok(Outcome::Info { why: Doubt::ClientCrashed { .. } }))
+            };
+
+            let mut crashing: Vec<_> =
+                Workload::value_variants().iter().filter(crashes).map(|workload| workload.name()).collect();
+            crashing.sort_unstable();
+
+            assert_eq!(crashing, ["g-counter", "g-set", "pn-counter"]);
+        }
     }
 }

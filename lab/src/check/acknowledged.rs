@@ -7,7 +7,7 @@ use super::explain::objection_of_lab;
 use super::unanswered::{NOT_SUPPORTED, Unanswered, unanswered};
 use super::view::View;
 use crate::diagnostic::Maelstrom;
-use crate::history::{Op, Outcome, Phase};
+use crate::history::{Op, Phase};
 use crate::trace::Violation;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
@@ -67,8 +67,7 @@ fn report_unanswered(view: &View<'_>, unanswered: Unanswered<'_>, found: &mut Fo
 /// Whether a node has rejected an operation as not supported, and has not merely passed on that error from a service.
 fn lacks_handler(view: &View<'_>, op: &Op) -> bool {
     let calls = view.trace.service_calls(view.settings, op.node, op.invoked_us..=op.completed_us);
-    matches!(op.outcome, Outcome::Fail { code: NOT_SUPPORTED, .. })
-        && calls.iter().all(|call| call.error != Some(NOT_SUPPORTED))
+    matches!(op.rejection(), Some((NOT_SUPPORTED, _))) && calls.iter().all(|call| call.error != Some(NOT_SUPPORTED))
 }
 
 #[cfg(test)]

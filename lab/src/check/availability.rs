@@ -1,15 +1,16 @@
 //! Checks that the fraction of operations that `--availability` requires succeeds.
 //!
 //! Maelstrom checks this too. Without the option, only the lab warns of many rejections. Only the lab reports a
-//! handler that hangs.
+//! handler that hangs. An error that crashes Maelstrom's client gets a warning.
 
 use std::collections::BTreeMap;
 
 use super::explain::objection_of_lab;
 use super::view::View;
+use super::words::count;
 use super::{Found, hanging};
-use crate::diagnostic::Maelstrom;
-use crate::history::{Op, Outcome};
+use crate::diagnostic::{Evidence, Maelstrom};
+use crate::history::{Doubt, Op, Outcome};
 use crate::settings::{Micros, SECOND, Workload};
 use crate::trace::FaultChange;
 use crate::trace::log::Logged;
@@ -31,8 +32,29 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     } else {
         check_rejections(view, &mut found);
     }
+    check_client_crashes(view, &mut found);
     hanging::check(view, &mut found);
     found
+}
+
+/// Warns of errors that Maelstrom's client does not handle. A correct node may send them, so they qualify no pass.
+fn check_client_crashes(view: &View<'_>, found: &mut Found) {
+    let mut crashes = view.history.counted().filter_map(|op| match &op.outcome {
+        Outcome::Info { why: why @ Doubt::ClientCrashed { .. } } => Some((op, why)),
+        Outcome::Ok { .. } | Outcome::Fail { .. } | Outcome::Info { .. } => None,
+    });
+    let Some((first, error)) = crashes.next() else { return };
+
+    let workload = view.settings.workload;
+    let symptom = format!(
+        "Maelstrom's {} client handles no error reply, and would crash {}, each with a stack trace and an unknown \
+         outcome. The first came from {}, for `{}`: \"{error}\".",
+        workload.name(),
+        count(crashes.count() + 1, "time"),
+        view.place(first),
+        workload.request(&first.call),
+    );
+    found.warn("client-crash", symptom).evidence = Evidence::default().ops([first.index]);
 }
 
 fn check_share(view: &View<'_>, wanted: f64, found: &mut Found) {
@@ -77,10 +99,10 @@ impl<'a> Rejections<'a> {
     fn among(ops: impl Iterator<Item = &'a Op>) -> Self {
         let mut rejections = Self::default();
         for op in ops {
-            match &op.outcome {
-                Outcome::Fail { code, .. } if *code < 0 => continue,
-                Outcome::Fail { code, text } => *rejections.errors.entry((*code, text)).or_default() += 1,
-                Outcome::Ok { .. } | Outcome::Info { .. } => {}
+            match op.rejection() {
+                Some((..0, _)) => continue,
+                Some(error) => *rejections.errors.entry(error).or_default() += 1,
+                None => {}
             }
             rejections.operations += 1;
         }

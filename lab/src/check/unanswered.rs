@@ -66,7 +66,7 @@ pub(super) fn unanswered<'a>(
             (None, Outcome::Ok { .. }) => return None,
         };
 
-        let is_malformed = violation.is_some() || matches!(first.outcome, Outcome::Fail { code: NOT_SUPPORTED, .. });
+        let is_malformed = violation.is_some() || matches!(first.rejection(), Some((NOT_SUPPORTED, _)));
         let is_decided = if is_malformed {
             now.is_none_or(|now| now >= first.invoked_us + MALFORMED_TIMEOUT_US)
         } else {

@@ -82,6 +82,11 @@ pub(crate) trait DataType: Sync {
         None
     }
 
+    /// Whether the client survives an error reply. In Maelstrom, only those that use `with-errors` do.
+    fn handles_errors(&self) -> bool {
+        true
+    }
+
     /// The checkers of the data type, in the order in which their findings are listed.
     fn checkers(&self) -> &'static [Checker];
 

@@ -371,3 +371,54 @@ fn overlapping_runs_can_create_sockets_however_deep_the_results_are() {
 
     assert!(output.contains("values never reached") && !output.contains("take turns"), "{output}");
 }
+
+/// A counter and a set on one node. It answers its first request of the type `KIND` with error 11, and executes it.
+const REJECTS_ONCE: &str = r#"
+import json, sys
+total, elements, has_rejected = 0, set(), False
+for message in map(json.loads, sys.stdin):
+    body = message["body"]
+    reply = {"type": body["type"] + "_ok"}
+    total += body.get("delta", 0)
+    if "element" in body: elements.add(body["element"])
+    if body["type"] == "read": reply["value"] = [*elements] if sys.argv[1] == "g-set" else total
+    if body["type"] == "KIND" and body.get("delta") != 0 and not has_rejected:
+        reply, has_rejected = {"type": "error", "code": 11, "text": "not yet"}, True
+    print(json.dumps({"src": "n0", "dest": message["src"], "body": {**reply, "in_reply_to": body["msg_id"]}}), flush=True)
+"#;
+
+#[test]
+fn an_error_that_crashes_maelstroms_client_is_a_warning_and_an_unknown_outcome() {
+    for workload in ["g-counter", "pn-counter", "g-set"] {
+        let command = format!("test -w {workload} --node-count 1 --time-limit 2");
+        let source = REJECTS_ONCE.replace("KIND", "read");
+
+        let output = run(workload, &command, &source);
+
+        let warning =
+            format!("VALID But: Maelstrom's {workload} client handles no error reply, and would crash 1 time");
+        assert_contains(&output, &[&warning, "for `read`: \"error 11: not yet\""]);
+        let history = result_file(workload, "history.jsonl");
+        assert_eq!([r#""type":"info""#, r#""type":"fail""#].map(|outcome| history.matches(outcome).count()), [1, 0]);
+
+        // The crashed client is never heard of again.
+        let messages = result_file(workload, "messages.tsv");
+        let (before, after) = messages.split_once("not yet").unwrap();
+        let client = before.lines().last().unwrap().split('\t').nth(2).unwrap();
+        assert!(!after.contains(&format!("\t{client}\t")), "{messages}");
+
+        assert!(run(workload, &format!("{command} --availability total"), &source).starts_with("INVALID"));
+    }
+}
+
+#[test]
+fn a_rejected_add_must_have_no_effect_although_it_crashes_the_client() {
+    for workload in ["g-counter", "g-set"] {
+        let command = format!("test -w {workload} --node-count 1 --time-limit 1");
+
+        let output = run(workload, &command, &REJECTS_ONCE.replace("KIND", "add"));
+
+        assert!(output.starts_with("INVALID"), "{output}");
+        assert_contains(&output, &["Maelstrom would accept this run", "would crash 1 time"]);
+    }
+}

@@ -101,6 +101,11 @@ impl DataType for Counter {
         (self.has_name && code == NO_SUCH_KEY && matches!(call, Call::Read)).then_some(Answer::Total(0))
     }
 
+    /// The named counter is not one of Maelstrom's workloads.
+    fn handles_errors(&self) -> bool {
+        self.has_name
+    }
+
     fn answer(&self, call: &Call, reply: &Fields<'_>, _: &Settings) -> Result<Answer, Wrong> {
         if matches!(call, Call::Increment(_)) {
             return Ok(Answer::Done);

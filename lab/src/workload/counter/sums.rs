@@ -200,7 +200,7 @@ impl Sums {
         let mut optional = Vec::new();
         for op in &view.history.ops {
             if rejected == Rejected::Optional
-                && let (Call::Increment(delta), Outcome::Fail { code: 0.., .. }) = (&op.call, &op.outcome)
+                && let (Call::Increment(delta), Some((0.., _))) = (&op.call, op.rejection())
             {
                 optional.push(i128::from(*delta));
             }

@@ -36,6 +36,7 @@ pub(crate) static BROADCAST: Set = Set {
     list: &["messages"],
     needs_topology: true,
     repeats: false,
+    handles_errors: true,
 };
 
 /// Maelstrom's grow-only set.
@@ -47,6 +48,7 @@ pub(crate) static G_SET: Set = Set {
     list: &["value"],
     needs_topology: false,
     repeats: true,
+    handles_errors: false,
 };
 
 /// A set workload, and the names in its messages.
@@ -63,6 +65,7 @@ pub(crate) struct Set {
     needs_topology: bool,
     /// Whether clients add some values again, as they do after a lost reply.
     repeats: bool,
+    handles_errors: bool,
 }
 
 impl DataType for Set {
@@ -128,6 +131,10 @@ impl DataType for Set {
         let [key] = *self.list;
         let values = elements(reply.raw(key), settings).ok_or(Wrong { key, wanted: settings.values.list() })?;
         Ok(Answer::Elements(values.into()))
+    }
+
+    fn handles_errors(&self) -> bool {
+        self.handles_errors
     }
 
     fn checkers(&self) -> &'static [Checker] {

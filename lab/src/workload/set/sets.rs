@@ -218,8 +218,7 @@ fn elements(history: &History) -> Vec<Element> {
                     element.node = op.node;
                 }
             }
-            Outcome::Info { .. } => element.possible = true,
-            Outcome::Fail { .. } => {}
+            Outcome::Info { .. } | Outcome::Fail { .. } => element.possible |= op.may_have_happened(),
         }
     }
 
