@@ -6,8 +6,8 @@
 use super::figures::quantiles;
 use super::flood::Flood;
 use super::view::View;
-use super::words::{millis, seconds};
-use super::{Found, machine};
+use super::words::millis;
+use super::{Found, load, machine};
 use crate::diagnostic::{Evidence, Maelstrom};
 use crate::history::Phase;
 
@@ -25,11 +25,10 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let View { settings, trace, .. } = *view;
     let lasted_us = trace.main_until_us.saturating_sub(trace.main_from_us);
-    let wanted = settings.rate * seconds(settings.ops_until_us.map_or(lasted_us, |until| until.min(lasted_us)));
+    let wanted = load::requested(settings, trace);
     let main: Vec<_> = view.history.ops.iter().filter(|op| op.phase == Phase::Main).collect();
     let share = main.len() as f64 / wanted.max(1.0);
-    // The gaps between operations are random, so tolerate four standard deviations from the requested count.
-    let is_noise = (wanted - main.len() as f64) < 4.0 * (wanted / 3.0).sqrt() + 1.0;
+    let is_noise = load::is_noise(main.len(), wanted);
     let is_few = !is_noise && share < FEW_BELOW;
 
     if let Some(flood) = Flood::of(settings, view.history, trace) {

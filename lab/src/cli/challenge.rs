@@ -22,7 +22,7 @@ use super::overlap::{self, Plan};
 use super::test::{self, Tested};
 use super::{End, fresh_seed, interrupt, parse, this_command_with};
 use crate::bench::Bench;
-use crate::check::{cannot_pass, is_overwhelmed};
+use crate::check::{Sliver, cannot_pass, is_overwhelmed};
 use crate::diagnostic::Diagnostic;
 use crate::fault::parse_schedule;
 use crate::judge::has_irreversible_failure;
@@ -30,7 +30,7 @@ use crate::judgement::Validity;
 use crate::process::Go;
 use crate::report::text::{plural, printable, wrap};
 use crate::report::{BUILT_IN, CHALLENGES, Challenge, Report, Reservation, Severity, brief, explanation, passed};
-use crate::settings::{MAELSTROM_RECOVERY_US, Micros, SECOND, Settings, Topology};
+use crate::settings::{FaultPlan, MAELSTROM_RECOVERY_US, Micros, SECOND, Settings, Topology};
 use crate::trace::Violation;
 
 /// The faults of one run.
@@ -110,12 +110,13 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let named = screen.reservation.as_ref().map(|reservation| reservation.diagnostic.rule);
     screen.notes.sort_by_key(|note| (note.severity, Some(note.rule) == named));
     let notes: String = screen.notes.iter().flat_map(|note| &note.lines).flat_map(|line| [line, "\n"]).collect();
-    let verdict = passed(screen.reservation.as_ref());
+    let verdict = passed(screen.reservation.as_ref(), screen.sliver_without_faults);
     print(&format!("\n{notes}{}\n{}Gossip Glomers {id}: {verdict}\n", screen.files, screen.built_in))?;
     Ok(End::Valid)
 }
 
-/// Runs one official command under each schedule, up to the first failure.
+/// Runs one official command under each schedule, up to the first failure. If a partition leaves only a sliver of the
+/// load, a run without faults follows, unless it was the first part of the challenge.
 fn run_part(
     options: &Options,
     part: &Challenge,
@@ -168,7 +169,13 @@ fn run_part(
 
     let schedules = if part.is_partitioned { &PARTITIONS[..] } else { &[NO_FAULTS] };
     let batch_size = if overlaps { schedules.len() } else { 1 };
-    runner.run_batches(schedules, batch_size, screen)
+    let end = runner.run_batches(schedules, batch_size, screen)?;
+
+    // Nodes that wait for their peers during a partition hide their other mistakes, which only load can provoke.
+    if end == End::Valid && screen.has_sliver_with_faults && part.is_small() {
+        return runner.run_batch(&[NO_FAULTS], screen);
+    }
+    Ok(end)
 }
 
 /// What the runs of one official command share.
@@ -238,7 +245,9 @@ impl Runner<'_> {
     /// Runs the nodes under one schedule, and judges the run. The run ends early once its verdict is certain.
     fn run(&self, schedule: &Schedule, failed_early: &FailedEarly) -> Result<Tested, String> {
         let mut settings = self.settings.clone();
-        if self.part.is_partitioned {
+        if schedule.faults.is_empty() {
+            settings.faults = FaultPlan::default();
+        } else {
             settings.faults.schedule =
                 parse_schedule(schedule.faults, settings.nodes).map_err(|error| error.to_string())?;
         }
@@ -295,6 +304,10 @@ struct Screen {
     notes: Vec<Note>,
     /// The most serious of these that proves a mistake. The last line names it.
     reservation: Option<Reservation>,
+    /// Whether hardly any operation has succeeded in one of the runs with partitions.
+    has_sliver_with_faults: bool,
+    /// The counts if the same has happened without faults. The last line names them.
+    sliver_without_faults: Option<Sliver>,
     /// The paths for the one report that is then named: that of the run with the reservation, or else of the first run
     /// with a warning, or else of the last run.
     files: String,
@@ -317,7 +330,14 @@ impl Screen {
         let files = test::report_line(tested, Some(part));
 
         if lead.validity == Validity::Valid {
-            self.print(&format!("With {schedule}: ok, {}\n", part.figures(&report)))?;
+            let sliver = report.sliver();
+            let count = sliver.map_or_default(|sliver| format!(", but {sliver}"));
+            self.print(&format!("With {schedule}: ok, {}{count}\n", part.figures(&report)))?;
+            if schedule == NO_FAULTS.name {
+                self.sliver_without_faults = sliver;
+            } else {
+                self.has_sliver_with_faults |= sliver.is_some();
+            }
 
             let reservation = report.reservation();
             let severity = |reservation: &Option<Reservation>| reservation.as_ref().map(|worst| worst.severity);

@@ -200,7 +200,7 @@ impl Challenge {
         }
 
         match (self.shortfall(run), run.reservation()) {
-            (None, reservation) => passed(reservation.as_ref()),
+            (None, reservation) => passed(reservation.as_ref(), run.sliver()),
             (Some(shortfall), None) => format!("valid so far; {shortfall}"),
             (Some(shortfall), Some(reservation)) => format!("valid so far; {shortfall}. But {}", reservation.clause),
         }
@@ -217,14 +217,17 @@ impl Challenge {
             return Some(limit.details().concat());
         }
 
+        if !self.is_partitioned {
+            return None;
+        }
+
         let split_us = longest_split_us(run);
-        (self.is_partitioned && split_us < MIN_SPLIT_US).then(|| {
-            format!(
-                "the longest split lasted only {}. For a verdict, run rumormill-lab challenge {}",
-                seconds(split_us),
-                self.id()
-            )
-        })
+        let reason = if split_us < MIN_SPLIT_US {
+            format!("the longest split lasted only {}", seconds(split_us))
+        } else {
+            run.sliver()?.to_string()
+        };
+        Some(format!("{reason}. For a verdict, run rumormill-lab challenge {}", self.id()))
     }
 
     /// The options that would make a run as hard as the challenge.

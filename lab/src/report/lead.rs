@@ -106,7 +106,7 @@ impl<'a> Report<'a> {
         let Some(failure) = challenge.failure(self) else {
             // A challenge may have several runs, so this is not its verdict yet.
             let (result, subject) = match self.reservation() {
-                Some(reservation) => (passed(Some(&reservation)), Some(reservation.diagnostic)),
+                Some(reservation) => (passed(Some(&reservation), None), Some(reservation.diagnostic)),
                 None => ("is ok".to_owned(), self.main_warning()),
             };
             let verdict = format!("Gossip Glomers {id}: this run {result}");
@@ -151,6 +151,13 @@ impl<'a> Report<'a> {
     }
 
     fn reason(&self, validity: Validity, subject: Option<&Diagnostic>) -> String {
+        if validity == Validity::Valid
+            && let Some(sliver) = self.sliver()
+        {
+            let symptom = subject.map_or_default(|subject| format!(" {}", subject.symptom));
+            return format!("But {sliver}.{symptom}");
+        }
+
         match (validity, subject) {
             (Validity::Valid, Some(subject)) if !self.has_qualified_pass() => format!("But: {}", subject.symptom),
             (_, Some(subject)) => subject.symptom.clone(),

@@ -3,8 +3,9 @@
 //!
 //! Each checker marks which of its findings prove a mistake. This module knows no checker and no rule.
 
-use super::Report;
 use super::text::printable;
+use super::{Report, Run};
+use crate::check::Sliver;
 use crate::diagnostic::Diagnostic;
 use crate::judgement::Validity;
 
@@ -42,11 +43,17 @@ impl Reservation {
     }
 }
 
-/// The verdict on a pass. Scripts rely on its first word.
-pub(crate) fn passed(reservation: Option<&Reservation>) -> String {
-    match reservation {
-        Some(reservation) => format!("passed by Maelstrom's rules, but {}", reservation.clause),
-        None => "passed".to_owned(),
+/// The verdict on a pass, with its count if it rests on a `sliver` of the load. Scripts rely on its first word.
+pub(crate) fn passed(reservation: Option<&Reservation>, sliver: Option<Sliver>) -> String {
+    let mistake =
+        reservation.map_or_default(|reservation| format!(" by Maelstrom's rules, but {}", reservation.clause));
+    let count = sliver.map_or_default(|sliver| format!(" ({sliver})"));
+    format!("passed{mistake}{count}")
+}
+
+impl Run<'_> {
+    pub(crate) fn sliver(&self) -> Option<Sliver> {
+        Sliver::of(self.settings, self.history, self.trace)
     }
 }
 
@@ -75,7 +82,7 @@ mod tests {
     fn verdict(diagnostics: &[Diagnostic]) -> String {
         let mut sample = testing::quiet_run();
         sample.judgement.findings = diagnostics.to_vec();
-        passed(sample.report().reservation().as_ref())
+        passed(sample.report().reservation().as_ref(), None)
     }
 
     #[test]

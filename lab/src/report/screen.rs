@@ -55,11 +55,11 @@ pub(crate) fn headline(run: &Run<'_>) -> String {
     let worst = if judgement.validity == Validity::Valid { None } else { judgement.findings.iter().find(decides) };
     let exception = judgement.findings.iter().find(|finding| finding.checker == Diagnostic::EXCEPTION);
 
-    let messages: Vec<String> = worst
-        .into_iter()
-        .chain(exception)
-        .map(|finding| printable(&cut_at_sentence(&finding.message(), MAX_HEADLINE_CHARS)))
-        .collect();
+    let sliver = run.sliver().filter(|_| judgement.validity == Validity::Valid);
+
+    let quote = |finding: &Diagnostic| printable(&cut_at_sentence(&finding.message(), MAX_HEADLINE_CHARS));
+    let mut messages = Vec::from_iter(sliver.map(|sliver| format!("But {sliver}.")));
+    messages.extend(worst.into_iter().chain(exception).map(quote));
     if messages.is_empty() { word.to_owned() } else { format!("{word}. {}", messages.join(" ")) }
 }
 

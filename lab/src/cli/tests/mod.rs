@@ -6,6 +6,7 @@ mod last_line;
 mod learners;
 mod maelstrom;
 mod schedules;
+mod slivers;
 mod starters;
 mod unfinished;
 
