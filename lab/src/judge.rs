@@ -9,7 +9,7 @@
 use clap::ValueEnum as _;
 
 use crate::check::view::View;
-use crate::check::{AFTER, AVAILABILITY, BEFORE, Checker, figures, machine};
+use crate::check::{AFTER, AVAILABILITY, BEFORE, Checker, figures, machine, split_key};
 use crate::diagnostic::{Diagnostic, Maelstrom};
 use crate::history::{History, Op};
 use crate::judgement::{Judgement, Validity};
@@ -121,6 +121,7 @@ fn run_checkers(view: &View<'_>, judgement: &mut Judgement) -> Vec<Diagnostic> {
         let is_incomplete = view.trace.is_cut_short && !is_certain;
         let is_distorted = machine::was_stalled(view.trace) && TIMING_CHECKERS.contains(&checker.name);
 
+        let is_of_data_type = view.settings.workload.data_type().checkers().iter().any(|own| own.name == checker.name);
         for mut diagnostic in found.diagnostics {
             diagnostic.checker = checker.name;
             // A warning that knows its cause, such as a forwarding loop, may be the reason why a node failed.
@@ -135,6 +136,9 @@ fn run_checkers(view: &View<'_>, judgement: &mut Judgement) -> Vec<Diagnostic> {
                 diagnostic.validity = Validity::Unknown;
                 diagnostic.cause = None;
                 diagnostic.mistake = None;
+            }
+            if is_of_data_type && diagnostic.validity == Validity::Invalid {
+                split_key::add_cause(view, &mut diagnostic);
             }
             diagnostics.push(diagnostic);
         }

@@ -3,6 +3,7 @@
 
 mod clocks;
 mod journeys;
+pub(crate) mod levels;
 pub(crate) mod log;
 pub(crate) mod patterns;
 pub(crate) mod repeats;

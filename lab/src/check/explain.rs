@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::unanswered::NOT_SUPPORTED;
 use super::view::View;
+use super::{held_input, split_key};
 use crate::diagnostic::{Event, Evidence, Explanation};
 use crate::history::{Call, Doubt, Op, Outcome};
 use crate::settings::{Micros, SECOND};
@@ -34,7 +35,7 @@ pub(super) fn objection_of_lab(op: &Op) -> Option<&Doubt> {
     }
 }
 
-fn is_request(body: &Value) -> bool {
+pub(super) fn is_request(body: &Value) -> bool {
     !body["msg_id"].is_null() && body["in_reply_to"].is_null()
 }
 
@@ -81,8 +82,18 @@ impl View<'_> {
         Some(Explanation { evidence, cause: Some(cause) })
     }
 
-    /// Explains an operation that did not succeed, with a message that was refused or dropped during it.
+    /// Explains an operation that did not succeed, by a mistake that its messages show, or else with a message that was
+    /// refused or dropped during it.
     pub(crate) fn explain_failure(&self, op: &Op) -> Explanation {
+        if self.timed_out(op)
+            && let Some(held) = held_input::explain(self, op)
+        {
+            return held;
+        }
+        if let Some(split) = split_key::explain(self, [op]) {
+            return Explanation { evidence: split.evidence.ops([op.index]), ..split };
+        }
+
         let period = op.invoked_us..=op.completed_us;
         let mut evidence = Evidence::default().ops([op.index]);
         let mut cause = None;
@@ -230,6 +241,10 @@ impl View<'_> {
         let mut cause = line.and_then(|line| joined_messages(&line.body)).map(str::to_owned).or(input.cause);
         if cause.is_none() && matches!(complaint.what, Violation::Silent | Violation::NoInit) {
             cause = self.trace.journeys.silence_causes.get(&complaint.node).cloned();
+        }
+        if let Some(error) = self.trace.error_before_exit(complaint) {
+            let line = &self.trace.journeys.log.stderr[error].text;
+            cause = Some(format!("{} logged an error, and then exited: {line:.240}", self.node(complaint.node)));
         }
         Explanation { evidence, cause }
     }

@@ -15,6 +15,7 @@ use crate::process::conversation::{Close, OtherLine, Played, play};
 use crate::report::BUILT_IN;
 use crate::report::text::{cut, plural, printable};
 use crate::samples::{self, Case, Page, differences, is_same_reply};
+use crate::trace::levels::is_error;
 use crate::trace::log::joined_messages;
 
 const MAX_PAGE_BYTES: u64 = 16 << 20;
@@ -180,7 +181,12 @@ fn details(case: &Case, played: &Played, has_passed: bool) -> Vec<String> {
     }
 
     if !has_passed {
-        let stderr: Vec<&str> = played.stderr.lines().rev().take(MAX_LINES).collect();
+        let mut earlier = played.stderr.lines().rev();
+        let mut stderr: Vec<&str> = earlier.by_ref().take(MAX_LINES).collect();
+        // The routine lines of a shutdown must not displace the error that caused it.
+        if !stderr.iter().any(|line| is_error(line)) {
+            stderr.extend(earlier.find(|line| is_error(line)));
+        }
         lines.extend(stderr.iter().rev().map(|line| format!("  stderr: {line}")));
     }
     lines

@@ -1,5 +1,6 @@
 //! Runs whole commands on Python nodes in virtual time, and checks their output.
 
+mod causes;
 mod diagnostics;
 mod experiments;
 mod last_line;

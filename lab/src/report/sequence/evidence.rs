@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use super::super::Run;
 use crate::diagnostic::{Diagnostic, Event, Evidence};
 use crate::settings::{Micros, SECOND};
+use crate::trace::levels::is_error;
 use crate::trace::log::{Log, Logged, Party};
 
 /// A line of stderr that is further from a message than this does not belong to it.
@@ -72,7 +73,7 @@ pub(super) fn rows<'a>(run: &Run<'_>, evidence: &'a Evidence) -> Vec<(Row, &'a s
 }
 
 /// What nodes logged before a violation, before they sent one of these messages, and after they received one. The
-/// closest line of each event comes first.
+/// closest line of each event comes first, except that errors before a violation precede other lines.
 pub(super) fn stderr(run: &Run<'_>, evidence: &Evidence, rows: &[(Row, &str)]) -> Vec<usize> {
     let log = &run.trace.journeys.log;
     if log.stderr.is_empty() {
@@ -83,7 +84,11 @@ pub(super) fn stderr(run: &Run<'_>, evidence: &Evidence, rows: &[(Row, &str)]) -
     let mut after: Vec<Vec<usize>> = Vec::new();
     if let Some(complaint) = evidence.violation().map(|at| &run.trace.complaints[at]) {
         let lines = near(log, Party::Server(complaint.node), complaint.at_us);
-        before.push(lines.filter(|at| log.stderr[*at].at_us <= complaint.at_us).rev().collect());
+        let earlier = lines.filter(|at| log.stderr[*at].at_us <= complaint.at_us).rev();
+        let mut lines: Vec<usize> = run.trace.error_before_exit(complaint).into_iter().chain(earlier).collect();
+        lines.sort_by_key(|at| !is_error(&log.stderr[*at].text));
+        lines.dedup();
+        before.push(lines);
     }
     for (row, _) in rows {
         let Row::Message(entry) = *row else { continue };

@@ -1,11 +1,12 @@
 //! Finds the evidence and the likely cause for a wrong final total.
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::Value;
 
-use crate::check::explain::REACTION_US;
 use crate::check::view::View;
 use crate::check::words::count;
-use crate::diagnostic::{Diagnostic, Event, Evidence, Explanation, Maelstrom};
+use crate::diagnostic::{Diagnostic, Event, Evidence, Explanation, Maelstrom, Validity};
 use crate::history::{Call, Op};
 use crate::trace::log::{Logged, Party};
 
@@ -69,26 +70,61 @@ fn explain_refused_cas(view: &View<'_>, shortfall: i128) -> Option<Explanation> 
     Some(Explanation { evidence, cause: Some(cause) })
 }
 
-/// Finds the increments whose message to the reading node was dropped. They are the cause only if they add up to what
-/// the node is missing, because the lab cannot see whether a later message repeats an increment.
-fn explain_drops(view: &View<'_>, read: &Op, shortfall: i128) -> Option<Explanation> {
-    let drop_of = |op: &Op| {
-        let link = (Party::Server(op.node), Party::Server(read.node));
-        let mut dropped = view.trace.dropped(op.invoked_us..=op.completed_us + REACTION_US);
-        dropped.find(|(_, entry)| (entry.from, entry.to) == link).map(|(at, _)| at)
-    };
-    let dropped: Vec<_> = acknowledged(view).filter_map(|(op, delta)| Some((op, delta, drop_of(op)?))).collect();
-    let sum: i128 = dropped.iter().map(|(_, delta, _)| delta).sum();
+/// An increment whose first message to the reading node was dropped.
+struct Dropped<'a> {
+    op: &'a Op,
+    delta: i128,
+    /// The entry of the log.
+    message: usize,
+    /// Whether no later message on that link has arrived.
+    is_stranded: bool,
+}
 
-    let &(op, _, message) = dropped.last()?;
-    let evidence = Evidence::default().with([Event::Logged(message)]).ops([op.index]);
+/// Finds the increments whose message to the reading node was dropped. The lab cannot see whether a later message
+/// repeats an increment, so they are the cause only if the sums agree. A node that sends deltas loses all of them, and
+/// one that sends totals only the stranded ones. A node that retries briefly is in between.
+fn explain_drops(view: &View<'_>, read: &Op, shortfall: i128) -> Option<Explanation> {
+    let dropped = find_dropped(view, read);
+    let all: i128 = dropped.iter().map(|drop| drop.delta).sum();
+    let stranded: i128 = dropped.iter().filter(|drop| drop.is_stranded).map(|drop| drop.delta).sum();
+    let is_between = stranded != 0 && (stranded.min(all)..=stranded.max(all)).contains(&shortfall);
+    let is_cause = (shortfall == all || is_between) && view.final_validity() == Validity::Invalid;
+
+    let last = dropped.iter().max_by_key(|drop| (drop.is_stranded, drop.message))?;
+    let evidence = Evidence::default().with([Event::Logged(last.message)]).ops([last.op.index]);
+    let reader = view.node(read.node);
+    let observation = if shortfall == all {
+        format!(", which is the sum of the {} whose messages to it were dropped", count(dropped.len(), "increment"))
+    } else {
+        format!(": the last message from {} to it was dropped, and never resent", view.node(last.op.node))
+    };
     let cause = format!(
-        "{} is missing {shortfall}, which is the sum of the {} whose messages to it were dropped. Resend each after \
-         a timeout until the peer acknowledges it, or send each node's total periodically.",
-        view.node(read.node),
-        count(dropped.len(), "increment")
+        "{reader} is missing {shortfall}{observation}. Resend each message after a timeout until the peer acknowledges \
+         it, or send each node's total periodically."
     );
-    Some(Explanation { evidence, cause: (sum == shortfall).then_some(cause) })
+    Some(Explanation { evidence, cause: is_cause.then_some(cause) })
+}
+
+/// An increment travels in its node's next message to the reading node, which a timer may delay. Replies do not count.
+fn find_dropped<'a>(view: &View<'a>, read: &Op) -> Vec<Dropped<'a>> {
+    let log = &view.trace.journeys.log;
+    let mut links: HashMap<Party, Vec<(usize, &Logged)>> = HashMap::new();
+    for (at, entry) in log.during(0..=read.completed_us) {
+        if entry.to == Party::Server(read.node) && entry.message.is_some() && entry.json()["in_reply_to"].is_null() {
+            links.entry(entry.from).or_default().push((at, entry));
+        }
+    }
+
+    let drops: HashSet<usize> = view.trace.dropped(0..=read.completed_us).map(|(at, _)| at).collect();
+    let drop_of = |(op, delta): (&'a Op, i128)| {
+        let link = links.get(&Party::Server(op.node))?;
+        let later = &link[link.partition_point(|(_, entry)| entry.sent_us < op.invoked_us)..];
+        let (message, _) = *later.first().filter(|(at, _)| drops.contains(at))?;
+        // An incomplete log may be missing the message that arrived.
+        let is_stranded = log.omitted == 0 && later.iter().rev().all(|(at, _)| drops.contains(at));
+        Some(Dropped { op, delta, message, is_stranded })
+    };
+    acknowledged(view).filter_map(drop_of).collect()
 }
 
 /// The last increment, the last message that the reading node received, and the other nodes' final reads.
@@ -138,8 +174,30 @@ mod tests {
     #[test]
     fn a_dropped_increment_is_shown_and_is_the_cause_if_the_sums_agree() {
         for (total, is_blamed) in [(2, true), (0, false)] {
-            let (events, cause) = failure([5, total], |run| _ = run.send(100, (0, 1), r#"{"delta":3}"#, End::Cut));
-            assert_eq!((events[0], cause.starts_with("n1 is missing")), (Event::Logged(0), is_blamed));
+            let (events, cause) = failure([5, total], |run| {
+                run.send(50, (0, 1), r#"{"delta":2}"#, End::Arrived);
+                run.send(100, (0, 1), r#"{"delta":3}"#, End::Cut);
+            });
+            assert_eq!((events[0], cause.starts_with("n1 is missing")), (Event::Logged(1), is_blamed));
+        }
+    }
+
+    #[test]
+    fn a_batch_that_is_dropped_later_is_the_cause() {
+        let (_, cause) = failure([5, 0], |run| _ = run.send(600, (0, 1), r#"{"delta":5}"#, End::Cut));
+        assert!(cause.contains("the sum of the 2 increments"), "{cause}");
+    }
+
+    #[test]
+    fn a_dropped_total_is_the_cause_only_if_no_later_message_arrives() {
+        for (last, is_blamed) in [(End::Cut, true), (End::Arrived, false)] {
+            let (_, cause) = failure([5, 2], |run| {
+                run.send(50, (0, 1), r#"{"total":2}"#, End::Cut);
+                run.send(70, (0, 1), r#"{"total":2}"#, End::Arrived);
+                run.send(100, (0, 1), r#"{"total":5}"#, End::Cut);
+                run.send(200, (0, 1), r#"{"total":5}"#, last);
+            });
+            assert_eq!(cause.contains("dropped, and never resent"), is_blamed, "{cause}");
         }
     }
 
