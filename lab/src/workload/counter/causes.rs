@@ -13,9 +13,9 @@ use crate::trace::log::{Logged, Party};
 /// `shortfall` is the sum of the acknowledged increments minus the total. An update that a store has lost or refused
 /// makes every node's total wrong.
 pub(super) fn explain(view: &View<'_>, read: &Op, shortfall: i128, are_all_wrong: bool, failure: &mut Diagnostic) {
-    let is_total = |write: &Logged, _: &Logged| !write.json()["value"].is_string();
+    let is_loss = |first: &Logged, second: &Logged| !first.json()["value"].is_string() && !continues(view, first, second);
     let in_store =
-        || view.lost_update(0..=view.trace.final_us, is_total).or_else(|| explain_refused_cas(view, shortfall));
+        || view.lost_update(0..=view.trace.final_us, is_loss).or_else(|| explain_refused_cas(view, shortfall));
     if are_all_wrong && let Some(explanation) = in_store() {
         failure.explain(explanation);
     } else if let Some(stale) = view.trace.stale_read(view.settings, read.node, read.completed_us) {
@@ -34,6 +34,18 @@ pub(super) fn explain(view: &View<'_>, read: &Op, shortfall: i128, are_all_wrong
     } else {
         failure.explain(Explanation { evidence: last_steps(view, read), cause: view.no_replication() });
     }
+}
+
+/// Whether the `second` write adds to the `first` what their common node has received in between. Such a node keeps its
+/// total in memory, and reads the key only for its clients.
+fn continues(view: &View<'_>, first: &Logged, second: &Logged) -> bool {
+    let ops = &view.history.ops;
+    let [from, to] = [first, second].map(|write| ops.partition_point(|op| op.invoked_us <= write.sent_us));
+    let between = ops[from..to.max(from)].iter().filter(|op| Party::Server(op.node) == second.from);
+    let received: i128 = between.map(|op| if let Call::Increment(delta) = op.call { delta.into() } else { 0 }).sum();
+
+    let [before, after] = [first, second].map(|write| write.json()["value"].as_i64().map(i128::from));
+    first.from == second.from && before.is_some_and(|before| after == Some(before + received))
 }
 
 /// The acknowledged increments that change the total, each with its delta.
@@ -169,6 +181,21 @@ mod tests {
         let (events, cause) = failure([2, 2], refuse);
         assert!(events[0] == Event::Logged(1) && cause.contains("`cas` was refused"), "{events:?} {cause}");
         assert_eq!(failure([3, 3], refuse).1, "");
+    }
+
+    #[test]
+    fn a_total_that_a_node_keeps_in_memory_is_no_lost_update() {
+        for (second_total, is_blamed) in [(3, true), (5, false)] {
+            let (_, cause) = failure([3, 3], |run| {
+                for msg_id in 1..=2 {
+                    run.send(10, (0, 3), &format!(r#"{{"type":"read","key":"k","msg_id":{msg_id}}}"#), End::Arrived);
+                    run.send(10, (3, 0), &format!(r#"{{"value":0,"in_reply_to":{msg_id}}}"#), End::Arrived);
+                }
+                run.send(50, (0, 3), r#"{"type":"write","key":"k","value":2}"#, End::Arrived);
+                run.send(100, (0, 3), &format!(r#"{{"type":"write","key":"k","value":{second_total}}}"#), End::Arrived);
+            });
+            assert_eq!(cause.contains("loses updates"), is_blamed, "{cause}");
+        }
     }
 
     #[test]
