@@ -5,7 +5,7 @@ use rumormill_core::storage::Limits;
 use rumormill_core::{Config, Protocol};
 
 use super::scale::seeds;
-use crate::history::{Answer, Outcome, Phase};
+use crate::history::{Answer, Doubt, Op, Outcome, Phase};
 use crate::judge;
 use crate::judgement::{Judgement, Validity};
 use crate::settings::{
@@ -53,6 +53,28 @@ fn assert_valid(settings: Settings) {
     let (done, judgement) = run(settings);
     let Settings { workload, seed, faults, .. } = done.settings;
     assert_eq!(judgement.validity, Validity::Valid, "{workload:?}, seed {seed}, {faults:?}: {:#?}", judgement.findings);
+}
+
+#[test]
+fn no_client_of_the_exercises_crashes_on_a_node_without_options() {
+    // Maelstrom's counter clients crash anyway when a killed node does not answer.
+    let partitions = [FaultKind::Partition];
+    let kills = [FaultKind::Partition, FaultKind::Kill];
+    for (workload, kinds) in [(Workload::GCounter, &partitions[..]), (Workload::Broadcast, &kills)] {
+        for (rate, write_share) in [(2.0, 0.5), (50.0, 0.02), (50.0, 0.5)] {
+            for seed in seeds(10) {
+                let faults = faults(kinds, SECOND, 0.0);
+                let settings = Settings { rate, write_share, faults, ..settings(workload, seed) };
+
+                let (done, judgement) = run_with(settings, |program| program.config.workload = None);
+
+                let has_crashed = |op: &Op| matches!(op.outcome, Outcome::Info { why: Doubt::ClientCrashed { .. } });
+                let case = format!("{workload:?}, rate {rate}, seed {seed}");
+                assert!(!done.history.ops.iter().any(has_crashed), "{case}");
+                assert_eq!(judgement.validity, Validity::Valid, "{case}: {:#?}", judgement.findings);
+            }
+        }
+    }
 }
 
 #[test]
