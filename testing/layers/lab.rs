@@ -23,7 +23,7 @@ const MAY_IMPORT: &[(&str, &str)] = &[
     ("bench", "settings history trace net fault recording workload"),
     ("process", "settings history trace bench samples"),
     ("sim", "settings history trace recording bench workload"),
-    ("shrink", "settings judgement diagnostic fault recording"),
+    ("shrink", "settings history trace judgement diagnostic fault recording"),
     ("report", "settings history trace judgement diagnostic"),
     ("studies", "settings history trace judgement diagnostic net recording check judge bench sim report"),
     (

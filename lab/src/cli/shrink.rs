@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::units::node_number;
 use crate::recording::Program;
-use crate::shrink::{Case, Runner, Smallest, Stop, smallest};
+use crate::shrink::{Case, Runner, Smallest, Stop, Suspects, smallest};
 
 /// The maximum number of events printed.
 const MAX_EVENTS_SHOWN: usize = 20;
@@ -63,11 +63,11 @@ impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Trials<F> {
     }
 
     /// Searches for the smallest case, and returns it with a short summary.
-    pub(super) fn smallest(&mut self, first: Case) -> Result<(Smallest, String), String> {
+    pub(super) fn smallest(&mut self, first: Case, suspects: &Suspects) -> Result<(Smallest, String), String> {
         let size =
             |case: &Case| format!("{} and {}", count(case.events.len(), "event"), count(case.nodes.len(), "node"));
         let before = size(&first);
-        let found = smallest(first, self)?;
+        let found = smallest(first, suspects, self)?;
         let after = size(&found.case);
 
         let what = if after == before {

@@ -383,7 +383,8 @@ fn run_in(
 /// With `--shrink`, searches for the fewest events that reproduce the failure.
 fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Result<(), String> {
     let Some(limit_s) = options.again.shrink else { return Ok(()) };
-    let Some(failure) = Failure::of(&tested.settings, &tested.judgement) else { return Ok(()) };
+    let report = tested.report("", None);
+    let Some(failure) = report.deciding().map(Failure::new) else { return Ok(()) };
 
     let program = &tested.candidate.program;
     let make = |case: &Case| {
@@ -419,7 +420,7 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
 
     let parallelism = (MAX_PROCESSES / first.nodes.len()).clamp(1, MAX_CONCURRENT_RUNS);
     let mut runs = Trials::new(limit_s, parallelism, Time::Real, fails);
-    let (found, text) = runs.smallest(first)?;
+    let (found, text) = runs.smallest(first, &failure.suspects(&tested.history, &tested.trace))?;
     let again = runs.repeat(&found.case)?;
     // The folder is empty by now, and leaving it behind is harmless.
     let _ = fs::remove_dir_all(&tries);

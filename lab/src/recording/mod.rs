@@ -11,7 +11,7 @@ use std::collections::HashSet;
 use serde::{Deserialize, Serialize};
 
 use crate::fault::{self, event_line};
-use crate::history::{Call, History, Micro, Phase};
+use crate::history::{Call, History, Micro, Op, Phase};
 use crate::settings::{FaultPlan, Micros, Scheduled, Settings};
 use crate::trace::Trace;
 
@@ -32,6 +32,15 @@ pub(crate) struct Request {
     pub node: usize,
     /// The request.
     pub call: Call,
+}
+
+impl Request {
+    /// The request of an operation of the load.
+    #[must_use]
+    pub(crate) fn of(op: &Op, trace: &Trace) -> Self {
+        let at_us = op.invoked_us.saturating_sub(trace.main_from_us);
+        Self { at_us, client: op.client, node: op.node, call: op.call.clone() }
+    }
 }
 
 /// A request or a fault that the lab applied to the nodes.
@@ -117,10 +126,7 @@ pub(crate) struct Recording {
 #[must_use]
 pub(crate) fn events(history: &History, trace: &Trace) -> Vec<Event> {
     let main = history.ops.iter().filter(|op| op.phase == Phase::Main);
-    let requests = main.map(|op| {
-        let at_us = op.invoked_us.saturating_sub(trace.main_from_us);
-        Event::Request(Request { at_us, client: op.client, node: op.node, call: op.call.clone() })
-    });
+    let requests = main.map(|op| Event::Request(Request::of(op, trace)));
     sorted(trace.schedule.iter().cloned().map(Event::Fault).chain(requests).collect())
 }
 

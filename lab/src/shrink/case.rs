@@ -1,11 +1,14 @@
 //! A candidate run, and the smaller runs derived from it.
 
+use super::suspects::Suspects;
 use crate::fault;
 use crate::recording::{self, Event, Request};
-use crate::settings::{FaultPlan, Micros, Planned, Scheduled, Settings};
+use crate::settings::{FaultPlan, Micros, Planned, SECOND, Scheduled, Settings};
 
 /// The minimum duration of the load.
 const MIN_LOAD_US: Micros = 1_000;
+/// How long the faults stay active after the last suspect request, so that they still meet its messages.
+const SUSPECT_TAIL_US: Micros = SECOND / 2;
 
 /// A candidate run.
 #[derive(Clone, Debug)]
@@ -96,24 +99,51 @@ impl Case {
         Some(Self { settings, events, nodes: stay.iter().map(|node| self.nodes[*node]).collect() })
     }
 
-    /// Returns windows of the run that are `shorter` times shorter and overlap by half. Earlier faults move to the
-    /// start of a window, because they may still be active.
+    /// Returns runs of only the suspect requests and the faults, smallest first.
+    pub(super) fn reduced_to(&self, suspects: &Suspects) -> Vec<Self> {
+        let (Some(first), Some(last)) = (suspects.requests.first(), suspects.requests.last()) else {
+            return Vec::new();
+        };
+        let with_requests = |requests: Vec<Request>, span_us: Micros| {
+            let faults = recording::faults(&self.events).into_iter().map(Event::Fault);
+            let events = recording::sorted(faults.chain(requests.into_iter().map(Event::Request)).collect());
+            let length_us = (span_us + SUSPECT_TAIL_US).min(self.settings.time_limit_us);
+            Self { events, ..self.clone() }.window(first.at_us, length_us)
+        };
+
+        // Real processes repeat a race more reliably if its requests are simultaneous.
+        let mut cases = Vec::new();
+        if first.at_us < last.at_us {
+            let together = suspects.requests.iter().map(|request| Request { at_us: first.at_us, ..request.clone() });
+            cases.push(with_requests(together.collect(), 0));
+        }
+        cases.push(with_requests(suspects.requests.clone(), last.at_us - first.at_us));
+
+        let is_bystander = |node: usize| !suspects.nodes.contains(&node);
+        let without_bystanders = cases.iter().filter_map(|case| case.without_nodes(&is_bystander));
+        let smaller: Vec<Self> = without_bystanders.filter(|case| case.nodes.len() < self.nodes.len()).collect();
+        [smaller, cases].concat()
+    }
+
+    /// Returns windows of the run that are `shorter` times shorter and overlap by half.
     pub(super) fn parts_of_load(&self, shorter: Micros) -> Vec<Self> {
         let length_us = (self.settings.time_limit_us / shorter).max(MIN_LOAD_US);
-        let part = |from: Micros| {
-            let is_in = |event: &&Event| match event {
-                Event::Request(_) => (from..from + length_us).contains(&event.at_us()),
-                Event::Fault(_) => event.at_us() < from + length_us,
-            };
-            let events = self.events.iter().filter(is_in).cloned();
-            let events = events.map(|event| {
-                let at_us = event.at_us().saturating_sub(from);
-                event.moved(at_us)
-            });
-            let settings = Settings { time_limit_us: length_us, ..self.settings.clone() };
-            Self { settings, events: events.collect(), nodes: self.nodes.clone() }
+        (0..2 * shorter - 1).map(|half| self.window(half * length_us / 2, length_us)).collect()
+    }
+
+    /// Returns a part of the load. Earlier faults move to its start, because they may still be active.
+    fn window(&self, from: Micros, length_us: Micros) -> Self {
+        let is_in = |event: &&Event| match event {
+            Event::Request(_) => (from..from + length_us).contains(&event.at_us()),
+            Event::Fault(_) => event.at_us() < from + length_us,
         };
-        (0..2 * shorter - 1).map(|half| part(half * length_us / 2)).collect()
+        let events = self.events.iter().filter(is_in).cloned();
+        let events = events.map(|event| {
+            let at_us = event.at_us().saturating_sub(from);
+            event.moved(at_us)
+        });
+        let settings = Settings { time_limit_us: length_us, ..self.settings.clone() };
+        Self { settings, events: events.collect(), nodes: self.nodes.clone() }
     }
 
     /// The gap before each event, the gap from the last event to the end of the load, and the recovery time.

@@ -1,18 +1,22 @@
 //! Identifies a run's failure, in order to decide whether another run fails in the same way.
 
+use super::suspects::Suspects;
 use crate::diagnostic::Diagnostic;
-use crate::judgement::{Judgement, Validity};
-use crate::settings::Settings;
+use crate::history::History;
+use crate::judgement::Judgement;
+use crate::trace::Trace;
 
 pub(crate) struct Failure<'a>(&'a Diagnostic);
 
 impl<'a> Failure<'a> {
-    /// The worst failure of a run. `None` if the run is valid.
-    pub(crate) fn of(settings: &Settings, run: &'a Judgement) -> Option<Self> {
-        let counts = |diagnostic: &&Diagnostic| {
-            diagnostic.validity == run.validity && !settings.ignore.iter().any(|name| name == diagnostic.checker)
-        };
-        run.findings.iter().find(counts).filter(|diagnostic| diagnostic.validity != Validity::Valid).map(Self)
+    /// `deciding` is the finding that the run's verdict names.
+    pub(crate) fn new(deciding: &'a Diagnostic) -> Self {
+        Self(deciding)
+    }
+
+    /// The requests and nodes that the failure's evidence names in its run.
+    pub(crate) fn suspects(&self, history: &History, trace: &Trace) -> Suspects {
+        Suspects::of(&self.0.evidence, history, trace)
     }
 
     /// Whether another run breaks the same rule, and nothing worse. A run in which nothing was acknowledged does not

@@ -48,7 +48,7 @@ fn has(case: &Case, value: i64) -> bool {
 
 fn search(fails: impl Fn(&Case) -> bool, max: usize) -> (Smallest, usize) {
     let mut rule = Rule { fails, runs: 0, max };
-    let found = smallest(long(), &mut rule).unwrap();
+    let found = smallest(long(), &Suspects::default(), &mut rule).unwrap();
     assert!((rule.fails)(&found.case), "{:?}", lines(&found.case));
     (found, rule.runs)
 }
@@ -67,6 +67,34 @@ fn only_necessary_events_and_nodes_remain() {
     assert_eq!((found.case.events.len(), found.case.nodes.len()), (3, 2), "{:?}", lines(&found.case));
     assert!(found.case.length_us() < SECOND / 10, "{}", found.case.length_us());
     assert!(runs < 400, "{runs}");
+}
+
+/// The requests of [`long`] that add these values, and their nodes.
+fn suspects(values: [i64; 2]) -> Suspects {
+    let mut requests = crate::recording::requests(&long().events);
+    requests.retain(|request| values.iter().any(|value| request.call == Call::Add(*value)));
+    Suspects { nodes: requests.iter().map(|request| request.node).collect(), requests }
+}
+
+#[test]
+fn the_first_runs_try_the_suspects_on_their_own_nodes() {
+    // Four runs of the suspects, seven windows, and one confirmation.
+    let mut rule = Rule { fails: |case: &Case| has(case, 3) && has(case, 171), runs: 0, max: 12 };
+
+    let found = smallest(long(), &suspects([3, 171]), &mut rule).unwrap();
+
+    assert_eq!(lines(&found.case), ["0.000000 c1 n1 add 3", "0.000000 c0 n0 add 171"]);
+    assert_eq!(found.case.nodes, [1, 3]);
+}
+
+#[test]
+fn wrong_suspects_do_not_change_the_result() {
+    let fails = |case: &Case| has(case, 17) && has(case, 171);
+    let mut rule = Rule { fails, runs: 0, max: 10_000 };
+
+    let found = smallest(long(), &suspects([3, 171]), &mut rule).unwrap();
+
+    assert_eq!(lines(&found.case), lines(&search(fails, 10_000).0.case));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod learners;
 mod maelstrom;
 mod schedules;
 mod slivers;
+mod shrink;
 mod starters;
 mod unfinished;
 
