@@ -58,7 +58,7 @@ use operator::Operator;
 use probes::Probes;
 use services::Services;
 
-pub(crate) use probes::{Probe, Sample};
+pub(crate) use probes::{Probe, Sample, Steering};
 pub(crate) use reply::is_message;
 
 /// The timeout for the reply to `init`, as in Maelstrom.

@@ -31,20 +31,30 @@ pub(crate) struct Sample {
     pub reply: Value,
 }
 
+/// Decides what each poll asks for, from the replies so far.
+pub(crate) trait Steering: std::fmt::Debug + Send {
+    /// Sets the fields of a poll that is about to be sent.
+    fn prepare(&mut self, poll: &mut Probe);
+
+    /// Receives the reply to any probe.
+    fn observe(&mut self, sample: &Sample);
+}
+
 #[derive(Debug)]
 pub(super) struct Probes {
     /// In time order.
     all: Vec<Probe>,
     sent: usize,
     samples: Sender<Sample>,
+    steering: Option<Box<dyn Steering>>,
 }
 
 impl Bench {
     /// Schedules probes. The channel yields one sample for each reply, in the order of the replies.
-    pub(crate) fn probe(&mut self, mut all: Vec<Probe>) -> Receiver<Sample> {
+    pub(crate) fn probe(&mut self, mut all: Vec<Probe>, steering: Option<Box<dyn Steering>>) -> Receiver<Sample> {
         all.sort_by_key(|probe| probe.at_us);
         let (samples, receiver) = mpsc::channel();
-        self.probes = Some(Probes { all, sent: 0, samples });
+        self.probes = Some(Probes { all, sent: 0, samples, steering });
         receiver
     }
 
@@ -79,7 +89,14 @@ impl Bench {
     /// Sends the next probe, if one remains.
     fn send_probe(&mut self) {
         let Some(probes) = &mut self.probes else { return };
-        let Some(&Probe { node, kind, ref fields, .. }) = probes.all.get(probes.sent) else { return };
+        let Some(probe) = probes.all.get_mut(probes.sent) else { return };
+        if let Some(steering) = &mut probes.steering
+            && probe.is_poll
+        {
+            steering.prepare(probe);
+        }
+
+        let Probe { node, kind, ref fields, .. } = *probe;
         let fields = fields.as_object().into_iter().flatten();
         let fields: String = fields.map(|(key, value)| format!(",\"{key}\":{value}")).collect();
         let purpose = Purpose::Probe(probes.sent);
@@ -94,10 +111,15 @@ impl Bench {
         self.complain(node, Violation::Silent, format!("`{kind}` got no answer within 10 s"));
     }
 
-    pub(super) fn handle_probe_reply(&self, index: usize, sent_us: Micros, body: &str) {
-        let Some(Probes { all, samples, .. }) = &self.probes else { return };
+    pub(super) fn handle_probe_reply(&mut self, index: usize, sent_us: Micros, body: &str) {
+        let Some(Probes { all, samples, steering, .. }) = &mut self.probes else { return };
         let reply = serde_json::from_str(body).unwrap_or_default();
+        let sample = Sample { probe: all[index].clone(), sent_us, answered_us: self.now, reply };
+        if let Some(steering) = steering {
+            steering.observe(&sample);
+        }
+
         // The run continues if the receiver has been dropped.
-        let _ = samples.send(Sample { probe: all[index].clone(), sent_us, answered_us: self.now, reply });
+        let _ = samples.send(sample);
     }
 }

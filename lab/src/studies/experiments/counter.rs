@@ -5,6 +5,7 @@ use rand_xorshift::XorShiftRng;
 use serde_json::Value;
 
 use super::answer::{Answer, row};
+use super::bounds::{BOUND_NOTE, Bounds};
 use super::observation::{
     Deviation, Driver, Measurement, Observation, audit, elapsed_ms, final_probes, operation_times, poll_round_ms, polls,
 };
@@ -27,16 +28,16 @@ pub(super) struct Figures {
     total: i64,
     last_increment_us: Micros,
     /// Until every node returned the total.
-    pub observed_ms: f64,
+    pub observed: Bounds,
     /// Until every node knew that all others had its increments.
     pub reported_ms: f64,
 }
 
 pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
-    let mut run = observe(settings, driver)?;
+    let mut run = observe(settings, operation_times(settings), driver)?;
     run.slowest_write = slowest_increment(&run).and_then(|slowest| slowest.example(&run));
     let figures = Figures::of(&run);
-    let passed = figures.observed_ms < LIMIT_MS;
+    let passed = figures.observed.max_ms < LIMIT_MS;
 
     let error = |value: f64| (value - figures.total as f64).abs();
     let furthest = run.reported("gossip_status", "local_value").max_by(|a, b| error(*a).total_cmp(&error(*b)));
@@ -52,11 +53,11 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         table: vec![
             row(&["", "lab", "nodes (gossip_status)"]),
             row(&["final value", &grouped(figures.total as f64), &grouped(furthest)]),
-            row(&["convergence after the last increment", &ms(figures.observed_ms), &ms(figures.reported_ms)]),
+            row(&["convergence after the last increment", &figures.observed.to_string(), &ms(figures.reported_ms)]),
         ],
         verdict: format!(
             "The nodes agreed {} after the last of {}, {} the limit of {}.{}",
-            ms(figures.observed_ms),
+            figures.observed,
             plural(figures.increments, "increment"),
             if passed { "within" } else { "over" },
             ms(LIMIT_MS),
@@ -84,10 +85,10 @@ pub(super) fn audit_gossip_status(run: &Observation, figures: &Figures) -> Vec<S
     let mut audited = run.compare("gossip_status", "local_value", last_read);
 
     // No node can know of convergence before it happens, which the lab sees up to one round of polls late.
-    let late_ms = figures.reported_ms - figures.observed_ms;
+    let late_ms = figures.reported_ms - figures.observed.max_ms;
     // The news has to travel back, which may take as long again.
-    let tolerance = if late_ms < 0.0 { 2.0 * poll_round_ms(&run.settings) } else { figures.observed_ms };
-    if figures.observed_ms.is_finite() {
+    let tolerance = if late_ms < 0.0 { 2.0 * poll_round_ms(&run.settings) } else { figures.observed.max_ms };
+    if figures.observed.max_ms.is_finite() {
         audited.push(Deviation { field: "convergence_ms", error: late_ms, tolerance });
     }
 
@@ -96,13 +97,21 @@ pub(super) fn audit_gossip_status(run: &Observation, figures: &Figures) -> Vec<S
     if late_ms > 0.0 {
         audits.push("A node's time also includes the wait for acknowledgements.".to_owned());
     }
+    if figures.observed.is_coarse() {
+        audits.push(BOUND_NOTE.to_owned());
+    }
     audits
 }
 
-pub(super) fn observe(settings: &Settings, driver: Driver<'_>) -> Result<Observation, String> {
+/// Makes an increment at each of these times.
+pub(super) fn observe(
+    settings: &Settings,
+    times: impl Iterator<Item = Micros>,
+    driver: Driver<'_>,
+) -> Result<Observation, String> {
     let mut rng = XorShiftRng::seed_from_u64(settings.seed);
     let mut increments = Vec::new();
-    for at_us in operation_times(settings) {
+    for at_us in times {
         let node = rng.random_range(0..settings.nodes);
         let delta = rng.random_range(1..=MAX_DELTA);
         increments.push(Request { at_us, client: node, node, call: Call::Increment(delta) });
@@ -127,18 +136,22 @@ impl Figures {
         }
         let last_increment_us = last_by_node.iter().copied().max().unwrap_or(0);
 
-        let observed = reads_by_node(run).into_iter().map(|polls| {
-            let complete = polls.iter().find(|poll| poll.reply["value"] == total);
-            elapsed_ms(last_increment_us, complete.map(|poll| poll.answered_us))
-        });
+        let mut observed = Bounds::exact(0.0);
+        for polls in reads_by_node(run) {
+            let incomplete = polls.iter().take_while(|poll| poll.reply["value"] != total).count();
+            if let Some(poll) = polls[..incomplete].last() {
+                observed.min_ms = observed.min_ms.max(elapsed_ms(last_increment_us, Some(poll.sent_us)));
+            }
+            let complete_us = polls.get(incomplete).map(|poll| poll.answered_us);
+            observed.max_ms = observed.max_ms.max(elapsed_ms(last_increment_us, complete_us));
+        }
 
         // Each node measures from its own last increment.
         let reported = run.reported("gossip_status", "convergence_ms").zip(last_by_node);
         let reported = reported.map(|(ms, last_us)| ms - elapsed_ms(last_us, Some(last_increment_us)));
 
-        let observed_ms = observed.fold(0.0, f64::max);
         let reported_ms = reported.fold(f64::NAN, f64::max);
-        Self { increments, total, last_increment_us, observed_ms, reported_ms }
+        Self { increments, total, last_increment_us, observed, reported_ms }
     }
 }
 
@@ -180,7 +193,7 @@ fn reads_by_node(run: &Observation) -> Vec<Vec<&Sample>> {
 }
 
 fn sheet(run: &Observation, figures: &Figures) -> Sheet {
-    let latest_ms = figures.reported_ms.max(figures.observed_ms).min(run.settings.recovery_us as f64 / 1e3);
+    let latest_ms = figures.reported_ms.max(figures.observed.max_ms).min(run.settings.recovery_us as f64 / 1e3);
     let until_ms = 1.1 * latest_ms.max(LIMIT_MS);
 
     let point = |poll: &&Sample| {
@@ -192,8 +205,12 @@ fn sheet(run: &Observation, figures: &Figures) -> Sheet {
     let highest = lines.iter().flatten().map(|(_, missing)| *missing).fold(1.0, f64::max);
     let layers = lines.iter().zip(Colour::SERIES.into_iter().cycle()).map(|(line, colour)| Layer::steps(line, colour));
 
-    let moments =
-        [(0.0, "last increment"), (figures.observed_ms, "equal"), (figures.reported_ms, "known"), (LIMIT_MS, "limit")];
+    let moments = [
+        (0.0, "last increment"),
+        (figures.observed.max_ms, "equal"),
+        (figures.reported_ms, "known"),
+        (LIMIT_MS, "limit"),
+    ];
     let moments = moments.into_iter().filter(|(at, _)| *at <= until_ms);
     Sheet::new("counter", "The counter converges", Axis::linear("ms after the last increment", -PLOT_LEAD_MS, until_ms))
         .caption(

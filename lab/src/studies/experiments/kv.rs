@@ -5,6 +5,10 @@
 //! does not count as a read. A node without `txn` is polled with `kv_read`, one key at a time, and gets strings as keys
 //! and values.
 
+mod convergence;
+mod polling;
+mod requests;
+
 use std::collections::BTreeSet;
 
 use rand::{RngExt as _, SeedableRng as _};
@@ -12,18 +16,21 @@ use rand_xorshift::XorShiftRng;
 use serde_json::{Value, json};
 
 use super::answer::{Answer, row};
+use super::bounds::{BOUND_NOTE, Bounds};
 use super::observation::{
-    CostFields, Deviation, Driver, Measurement, NO_SUCH_KEY, Observation, audit, elapsed_ms, final_probes,
-    operation_times, polls, require, supports,
+    CostFields, Deviation, Driver, Measurement, NO_SUCH_KEY, Observation, audit, final_probes, operation_times, polls,
+    require, supports,
 };
 use super::slowest::Slowest;
-use crate::bench::{Bench, Probe, Sample};
+use crate::bench::{Bench, Probe, Sample, Steering};
 use crate::check::figures::quantiles;
 use crate::report::plot::{Axis, Colour, Layer, Panel, Sheet, fault_lanes, in_seconds};
-use crate::report::text::{ms, percent, ratio, share};
-use crate::settings::{Planned, Scheduled, Settings};
+use crate::report::text::{percent, ratio, share};
+use crate::settings::{Micros, Planned, Scheduled, Settings};
+use convergence::{Write, writes};
+use polling::OutdatedFirst;
+use requests::{KEYS, encode, key, number, written};
 
-const KEYS: usize = 20;
 /// How far the nodes' estimates may be from the lab's figures.
 const MEDIAN_TOLERANCE_MS: f64 = 1_000.0;
 const MAX_TOLERANCE_MS: f64 = 1_500.0;
@@ -33,8 +40,8 @@ const STALE_TOLERANCE: f64 = 0.15;
 #[derive(Debug)]
 pub(super) struct Figures {
     /// The median and the longest time from a write until convergence.
-    pub median_ms: f64,
-    pub max_ms: f64,
+    pub median: Bounds,
+    pub max: Bounds,
     pub messages_per_write: f64,
     pub stale_share: f64,
 }
@@ -55,8 +62,8 @@ struct Read {
 pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
     let has_txn = supports(settings, driver, "txn", json!({"txn": [["r", 0, null]]}))?;
     let zero = encode(0, has_txn);
-    let written = json!({"type": "bench_write_ok", "in_reply_to": 1}).to_string();
-    require(settings, driver, "bench_write", &json!({"key": zero, "value": zero}), &written)?;
+    let acknowledged = json!({"type": "bench_write_ok", "in_reply_to": 1}).to_string();
+    require(settings, driver, "bench_write", &json!({"key": zero, "value": zero}), &acknowledged)?;
 
     let found = json!({"type": "kv_read_ok", "in_reply_to": 1, "value": zero});
     let missing = json!({"type": "error", "in_reply_to": 1, "code": NO_SUCH_KEY});
@@ -68,14 +75,15 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         &format!("{found}\nIf the key has no value: {missing}"),
     )?;
 
-    let mut runs = [observe(settings, has_txn, driver)?, observe(&partitioned(settings), has_txn, driver)?];
+    let observe = |settings: &Settings| observe(settings, operation_times(settings), has_txn, driver);
+    let mut runs = [observe(settings)?, observe(&partitioned(settings))?];
     for run in &mut runs {
         run.slowest_write = slowest_write(run).and_then(|slowest| slowest.example(run));
     }
 
     let columns = runs.each_ref().map(|run| Compared { lab: Figures::observed(run), nodes: Figures::reported(run) });
     let [Compared { lab: calm, .. }, Compared { lab: split, .. }] = &columns;
-    let passed = calm.max_ms.is_finite() && split.max_ms.is_finite();
+    let passed = calm.has_converged() && split.has_converged();
 
     let line = |name: &str, cell: fn(&Figures) -> String| {
         let cells = columns.iter().flat_map(|run| [cell(&run.lab), cell(&run.nodes)]);
@@ -84,8 +92,8 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     Ok(Answer {
         table: vec![
             row(&["", "calm: lab", "calm: nodes", "split: lab", "split: nodes"]),
-            line("convergence, median (bench_stats)", |figures| ms(figures.median_ms)),
-            line("convergence, max (bench_stats)", |figures| ms(figures.max_ms)),
+            line("convergence, median (bench_stats)", |figures| figures.median.to_string()),
+            line("convergence, max (bench_stats)", |figures| figures.max.to_string()),
             line("messages per write (bench_report)", |figures| ratio(figures.messages_per_write)),
             line("stale reads (bench_stats)", |figures| percent(figures.stale_share)),
         ],
@@ -95,8 +103,8 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             if passed { "" } else { "No. " },
             percent(split.stale_share),
             percent(calm.stale_share),
-            if split.max_ms.is_finite() { ms(split.max_ms) } else { "longer than the run".to_owned() },
-            if calm.max_ms.is_finite() { format!(" instead of {}", ms(calm.max_ms)) } else { String::new() },
+            if split.has_converged() { split.max.to_string() } else { "longer than the run".to_owned() },
+            if calm.has_converged() { format!(" instead of {}", calm.max) } else { String::new() },
             if passed {
                 "and the nodes converged"
             } else {
@@ -123,8 +131,8 @@ fn audit_reports(runs: &[Observation], columns: &[Compared], has_txn: bool) -> V
     let mut report = Vec::new();
     for (run, Compared { lab, nodes }) in runs.iter().zip(columns) {
         let mut add = |field, error, tolerance| stats.push(Deviation { field, error, tolerance });
-        add("convergence_ms_median", nodes.median_ms - lab.median_ms, MEDIAN_TOLERANCE_MS);
-        add("convergence_ms_max", nodes.max_ms - lab.max_ms, MAX_TOLERANCE_MS);
+        add("convergence_ms_median", lab.median.error_of(nodes.median.max_ms), MEDIAN_TOLERANCE_MS);
+        add("convergence_ms_max", lab.max.error_of(nodes.max.max_ms), MAX_TOLERANCE_MS);
         if has_txn {
             add("stale_reads", nodes.stale_share - lab.stale_share, STALE_TOLERANCE);
         }
@@ -139,7 +147,7 @@ fn audit_reports(runs: &[Observation], columns: &[Compared], has_txn: bool) -> V
         for (kind, figures) in [("bench_stats", &mut stats), ("bench_report", &mut report)] {
             figures.extend(run.compare_cost(kind, &fields, |node| count("bench_write", node)));
             // Only nodes that have converged must store every key.
-            if lab.max_ms.is_finite() {
+            if lab.has_converged() {
                 figures.extend(run.compare(kind, "keys_stored", |_| Some(Measurement::exact(keys))));
             }
         }
@@ -147,9 +155,10 @@ fn audit_reports(runs: &[Observation], columns: &[Compared], has_txn: bool) -> V
 
     let mut audits = vec![audit("bench_stats", &stats), audit("bench_report", &report)];
     if !has_txn {
-        audits.push(
-            "Without txn, the lab polls with kv_read: its times are coarser, and it cannot check stale_reads.".into(),
-        );
+        audits.push("Without txn, the lab polls with kv_read, so it cannot check stale_reads.".to_owned());
+    }
+    if columns.iter().any(|Compared { lab, .. }| lab.median.is_coarse() || lab.max.is_coarse()) {
+        audits.push(BOUND_NOTE.to_owned());
     }
     audits
 }
@@ -162,11 +171,17 @@ pub(super) fn partitioned(settings: &Settings) -> Settings {
     split
 }
 
-pub(super) fn observe(settings: &Settings, has_txn: bool, driver: Driver<'_>) -> Result<Observation, String> {
+/// Alternates between writes and reads at these times.
+pub(super) fn observe(
+    settings: &Settings,
+    times: impl Iterator<Item = Micros>,
+    has_txn: bool,
+    driver: Driver<'_>,
+) -> Result<Observation, String> {
     let mut rng = XorShiftRng::seed_from_u64(settings.seed);
     let encode = |number| encode(number, has_txn);
     let mut operations = Vec::new();
-    for (index, at_us) in operation_times(settings).enumerate() {
+    for (index, at_us) in times.enumerate() {
         let node = rng.random_range(0..settings.nodes);
         let key = encode(rng.random_range(0..KEYS));
         let (kind, fields) = match index % 2 {
@@ -177,27 +192,28 @@ pub(super) fn observe(settings: &Settings, has_txn: bool, driver: Driver<'_>) ->
     }
 
     let read_all = json!({"txn": (0..KEYS).map(|key| json!(["r", key, null])).collect::<Vec<_>>()});
+    let (polls, steering): (_, Option<Box<dyn Steering>>) = if has_txn {
+        (polls(settings, "txn", read_all), None)
+    } else {
+        (polls(settings, "kv_read", Value::Null), Some(Box::new(OutdatedFirst::new(settings.nodes))))
+    };
     let reports = ["bench_report", "bench_stats"].into_iter().flat_map(|kind| final_probes(settings, kind));
-    let polls = polls(settings, "txn", read_all).enumerate().map(|(turn, poll)| {
-        if has_txn {
-            return poll;
-        }
-        let round = turn / settings.nodes;
-        Probe { kind: "kv_read", fields: json!({"key": encode(round % KEYS)}), ..poll }
-    });
     let probes = operations.into_iter().chain(polls).chain(reports);
 
     // The workload gets no keys, because the nodes would count its final reads.
-    Observation::new(Bench::repeating(Settings { keys: 0, ..settings.clone() }, Vec::new()), probes, driver)
+    let bench = Bench::repeating(Settings { keys: 0, ..settings.clone() }, Vec::new());
+    Observation::steered(bench, probes, steering, driver)
 }
 
 impl Figures {
     pub(super) fn observed(run: &Observation) -> Self {
-        let times = quantiles(convergence(run).into_iter().map(|(_, ms)| ms).collect());
+        let writes = writes(run);
+        let min = quantiles(writes.iter().map(|write| write.time.min_ms).collect());
+        let max = quantiles(writes.iter().map(|write| write.time.max_ms).collect());
         Self {
-            median_ms: times.median,
-            max_ms: times.max,
-            messages_per_write: run.trace.net.peer_sent as f64 / times.count as f64,
+            median: Bounds { min_ms: min.median, max_ms: max.median },
+            max: Bounds { min_ms: min.max, max_ms: max.max },
+            messages_per_write: run.trace.net.peer_sent as f64 / writes.len() as f64,
             stale_share: stale_share(&reads(run)),
         }
     }
@@ -211,99 +227,31 @@ impl Figures {
             is_reported_by_all.then_some(times)
         };
         Self {
-            median_ms: times("convergence_ms_median").map_or(f64::NAN, |times| times.median),
-            max_ms: times("convergence_ms_max").map_or(f64::NAN, |times| times.max),
+            median: Bounds::exact(times("convergence_ms_median").map_or(f64::NAN, |times| times.median)),
+            max: Bounds::exact(times("convergence_ms_max").map_or(f64::NAN, |times| times.max)),
             messages_per_write: total("bench_report", "total_gossip_msgs") / total("bench_report", "total_writes"),
             stale_share: total("bench_stats", "stale_reads") / total("bench_stats", "reads"),
         }
     }
-}
 
-fn encode(number: usize, has_txn: bool) -> Value {
-    if has_txn { json!(number) } else { json!(number.to_string()) }
-}
-
-fn number(value: &Value) -> Option<u64> {
-    value.as_u64().or_else(|| value.as_str()?.parse().ok())
-}
-
-fn key(operation: &Sample) -> usize {
-    number(&operation.probe.fields["key"]).unwrap_or(0) as usize
-}
-
-/// The value that a poll returned for a key, if it read that key.
-fn polled(poll: &Sample, wanted: usize) -> Option<&Value> {
-    match poll.probe.kind {
-        "txn" => Some(&poll.reply["txn"][wanted]),
-        _ => (key(poll) == wanted).then(|| &poll.reply["value"]),
+    fn has_converged(&self) -> bool {
+        self.max.max_ms.is_finite()
     }
-}
-
-/// A write, with the polls that show its convergence.
-struct Converged<'a> {
-    write: &'a Sample,
-    /// The first round of one poll per node, after the write, that found its key equal everywhere. Empty if none did.
-    round: Vec<&'a Sample>,
-}
-
-impl Converged<'_> {
-    fn milliseconds(&self) -> f64 {
-        elapsed_ms(self.write.answered_us, self.round.iter().map(|poll| poll.answered_us).max())
-    }
-}
-
-/// Each write's time in seconds, and the milliseconds until all nodes returned the same value for its key.
-fn convergence(run: &Observation) -> Vec<(f64, f64)> {
-    let point = |converged: Converged<'_>| (run.trace.seconds(converged.write.answered_us), converged.milliseconds());
-    converged_writes(run).into_iter().map(point).collect()
 }
 
 /// The write that took longest, of those that converged.
 fn slowest_write(run: &Observation) -> Option<Slowest<'_>> {
-    let converged = converged_writes(run).into_iter().filter(|converged| !converged.round.is_empty());
-    let slowest = converged.max_by(|a, b| a.milliseconds().total_cmp(&b.milliseconds()))?;
-    let Converged { write, ref round } = slowest;
-
-    // The last node is the one that returned another value most recently.
-    let key = key(write);
-    let agreed = polled(round[0], key);
-    let differs = |poll: &&Sample| {
-        poll.probe.is_poll
-            && poll.sent_us < round[0].sent_us
-            && polled(poll, key).is_some_and(|value| Some(value) != agreed)
-    };
-    let outdated = run.samples(round[0].probe.kind).filter(differs).last();
-    let poll = round.iter().find(|poll| outdated.is_none_or(|outdated| outdated.probe.node == poll.probe.node))?;
+    let converged = writes(run).into_iter().filter(|write| write.last_poll.is_some());
+    let Write { request, time, last_poll } = converged.max_by(|a, b| a.time.max_ms.total_cmp(&b.time.max_ms))?;
+    let poll = last_poll?;
 
     let text = format!(
-        "The slowest write went to key {key} at n{}. All nodes agreed on that key after {}, and n{} was the last.",
-        write.probe.node,
-        ms(slowest.milliseconds()),
+        "The slowest write went to key {} at n{}. It converged after {time}, and n{} was the last to show that.",
+        key(request),
+        request.probe.node,
         poll.probe.node
     );
-    Some(Slowest { kind: "bench_write", node: write.probe.node, sent_us: write.sent_us, poll, text })
-}
-
-fn converged_writes(run: &Observation) -> Vec<Converged<'_>> {
-    let mut polls: Vec<&Sample> =
-        run.samples("txn").chain(run.samples("kv_read")).filter(|sample| sample.probe.is_poll).collect();
-    polls.sort_by_key(|poll| poll.probe.at_us);
-
-    // For each key, the rounds of one poll per node that found it equal everywhere.
-    let equal: [Vec<&[&Sample]>; KEYS] = std::array::from_fn(|key| {
-        let is_equal = |round: &&[&Sample]| {
-            polled(round[0], key).is_some_and(|first| round.iter().all(|poll| polled(poll, key) == Some(first)))
-        };
-        polls.chunks_exact(run.settings.nodes).filter(is_equal).collect()
-    });
-
-    let mut writes = Vec::new();
-    for write in run.samples("bench_write") {
-        let rounds = &equal[key(write)];
-        let round = rounds.get(rounds.partition_point(|round| round[0].sent_us <= write.answered_us));
-        writes.push(Converged { write, round: round.map_or_default(|round| round.to_vec()) });
-    }
-    writes
+    Some(Slowest { kind: "bench_write", node: request.probe.node, sent_us: request.sent_us, poll, text })
 }
 
 /// The reads in the order in which they were sent.
@@ -316,7 +264,7 @@ fn reads(run: &Observation) -> Vec<Read> {
     let mut judged = Vec::new();
     for read in reads {
         while let Some(write) = writes.next_if(|write| write.answered_us < read.sent_us) {
-            newest[key(write)] = number(&write.probe.fields["value"]);
+            newest[key(write)] = written(write);
         }
         let is_stale = number(&read.reply["value"]) < newest[key(read)];
         judged.push(Read { at_s: run.trace.seconds(read.sent_us), is_stale });
@@ -334,7 +282,8 @@ fn sheet([calm, split]: &[Observation; 2]) -> Sheet {
     let mut marks = Vec::new();
     let mut stale = Panel::new(Axis::linear("stale reads, %", 0.0, 100.0)).height(160);
     for (run, name, colour) in [(calm, "calm", Colour::Blue), (split, "partitioned", Colour::Orange)] {
-        let mut writes = convergence(run);
+        let point = |write: &Write<'_>| (run.trace.seconds(write.request.answered_us), write.time.max_ms);
+        let mut writes: Vec<_> = writes(run).iter().map(point).collect();
         writes.retain(|(_, ms)| ms.is_finite());
         slowest = writes.iter().map(|(_, ms)| *ms).fold(slowest, f64::max);
         marks.push(Layer::marks(writes, colour).opacity(0.6).named(name));
@@ -352,8 +301,8 @@ fn sheet([calm, split]: &[Observation; 2]) -> Sheet {
         Axis::linear("seconds since clients started", 0.0, end),
     )
     .caption(
-        "Top: one mark per write. A key that is written during the partition converges only after the heal. \
-             Bottom: the reads in each second that missed an acknowledged write.",
+        "Top: one mark per write, at the poll that found it converged. A key that is written during the partition \
+         converges only after the heal. Bottom: the reads in each second that missed an acknowledged write.",
     )
     .lanes(fault_lanes(&split.trace))
     .panel(marks.into_iter().fold(Panel::new(Axis::up_to("convergence of a write, ms", slowest)), Panel::layer))

@@ -2,6 +2,7 @@
 //! beside what the nodes report about themselves.
 
 mod answer;
+mod bounds;
 pub(crate) mod broadcast;
 mod cheaper;
 pub(crate) mod counter;
@@ -9,6 +10,8 @@ pub(crate) mod coverage;
 pub(crate) mod fanout;
 pub(crate) mod kv;
 mod observation;
+#[cfg(test)]
+mod observer_tests;
 mod slowest;
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::bench::{Bench, Probe, Sample};
+use crate::bench::{Bench, Probe, Sample, Steering};
 use crate::check::NOT_SUPPORTED;
 use crate::check::view::View;
 use crate::diagnostic::{Diagnostic, Example};
@@ -213,12 +213,18 @@ pub(super) fn audit(kind: &str, figures: &[Deviation]) -> String {
 
 impl Observation {
     /// Fails if the nodes do not start.
-    pub(super) fn new(
+    pub(super) fn new(bench: Bench, probes: impl Iterator<Item = Probe>, driver: Driver<'_>) -> Result<Self, String> {
+        Self::steered(bench, probes, None, driver)
+    }
+
+    /// Like [`Observation::new`], but `steering` sets the fields of the polls.
+    pub(super) fn steered(
         mut bench: Bench,
         probes: impl Iterator<Item = Probe>,
+        steering: Option<Box<dyn Steering>>,
         driver: Driver<'_>,
     ) -> Result<Self, String> {
-        let samples = bench.probe(probes.collect());
+        let samples = bench.probe(probes.collect(), steering);
         let (settings, history, trace) = driver(bench)?;
 
         let mut view = View::new(&settings, &history, &trace);

@@ -7,7 +7,7 @@
 //! | `convergence_ms_median`, `convergence_ms_max` | 1 s, 1.5 s |
 //! | `stale_reads`, an estimate | 15 % of all reads |
 //!
-//! The times differ because a node waits for acknowledgements, and the lab for a pause in a key's writes. Their
+//! The times differ because a node waits for acknowledgements. Their
 //! tolerances do not hold for 25 nodes, where confirmations take longer. A report grants another program some slack on
 //! top, and calls `convergence_ms` right up to twice the lab's time.
 
@@ -15,7 +15,7 @@ use clap::Parser as _;
 use rumormill::options::Options;
 use rumormill_core::Config;
 
-use super::observation::audit;
+use super::observation::{audit, operation_times};
 use super::{Answer, broadcast, counter, fanout, kv};
 use crate::bench::Bench;
 use crate::history::History;
@@ -116,8 +116,10 @@ fn an_answer_promises_no_setting_if_none_meets_the_limit() {
 #[ignore = "slow; the gate runs it"]
 fn counter_convergence_matches_the_true_time_and_the_reported_one() {
     for seed in 0..3 {
-        let run = counter::observe(&settings(Workload::PnCounter, seed), &simulated(Config::default())).unwrap();
-        let counter::Figures { increments, observed_ms, reported_ms, .. } = counter::Figures::of(&run);
+        let settings = settings(Workload::PnCounter, seed);
+        let run = counter::observe(&settings, operation_times(&settings), &simulated(Config::default())).unwrap();
+        let counter::Figures { increments, observed, reported_ms, .. } = counter::Figures::of(&run);
+        let observed_ms = observed.max_ms;
         let true_ms = (run.trace.converged_us.unwrap() - run.history.ops[999].completed_us) as f64 / 1e3;
         println!("seed {seed}: true {true_ms}, observed {observed_ms}, reported {reported_ms}");
         assert_eq!(increments, 1_000);
@@ -129,11 +131,11 @@ fn counter_convergence_matches_the_true_time_and_the_reported_one() {
 #[test]
 fn a_convergence_time_is_right_up_to_twice_the_observed_one() {
     let settings = Settings { time_limit_us: SECOND, ..settings(Workload::PnCounter, 0) };
-    let run = counter::observe(&settings, &simulated(Config::default())).unwrap();
+    let run = counter::observe(&settings, operation_times(&settings), &simulated(Config::default())).unwrap();
     let mut figures = counter::Figures::of(&run);
 
     for (factor, grade) in [(1.9, "is right in"), (2.1, "differs from the lab's measurement in")] {
-        figures.reported_ms = factor * figures.observed_ms;
+        figures.reported_ms = factor * figures.observed.max_ms;
         let audits = counter::audit_gossip_status(&run, &figures);
         assert!(audits[0].contains(&format!("{grade} convergence_ms")), "{audits:?}");
     }
@@ -152,16 +154,16 @@ fn key_value_figures_of_the_nodes_match_those_of_the_lab() {
     for (seed, rate) in [(0, 100.0), (1, 30.0), (2, 60.0)] {
         let calm = Settings { rate, recovery_us: 2 * SECOND, ..settings(Workload::Kv, seed) };
         let [split, calm] = [kv::partitioned(&calm), calm].map(|settings| {
-            let run = kv::observe(&settings, true, &simulated(Config::default())).unwrap();
+            let run = kv::observe(&settings, operation_times(&settings), true, &simulated(Config::default())).unwrap();
             let (lab, nodes) = (kv::Figures::observed(&run), kv::Figures::reported(&run));
             println!("seed {seed}: {lab:?}, {nodes:?}");
             assert_eq!(lab.messages_per_write, nodes.messages_per_write);
             assert!((lab.stale_share - nodes.stale_share).abs() <= 0.15);
-            assert!((nodes.median_ms - lab.median_ms).abs() <= 1_000.0);
-            assert!((nodes.max_ms - lab.max_ms).abs() <= 1_500.0);
+            assert!(lab.median.error_of(nodes.median.max_ms).abs() <= 1_000.0);
+            assert!(lab.max.error_of(nodes.max.max_ms).abs() <= 1_500.0);
             nodes
         });
-        assert!(split.stale_share > calm.stale_share && split.max_ms > calm.max_ms);
+        assert!(split.stale_share > calm.stale_share && split.max.max_ms > calm.max.max_ms);
     }
 }
 
@@ -250,8 +252,12 @@ fn the_verdict_compares_the_slowest_write_with_and_without_the_partition() {
 #[test]
 fn polling_without_txn_measures_the_same_run() {
     let settings = Settings { time_limit_us: 2 * SECOND, recovery_us: 3 * SECOND, ..settings(Workload::Kv, 0) };
-    let observe = |has_txn| kv::observe(&settings, has_txn, &simulated(Config::default())).unwrap();
+    let observe =
+        |has_txn| kv::observe(&settings, operation_times(&settings), has_txn, &simulated(Config::default())).unwrap();
     let [fine, coarse] = [true, false].map(|has_txn| kv::Figures::observed(&observe(has_txn)));
     assert_eq!(fine.stale_share, coarse.stale_share);
-    assert!((0.0..=40.0 * POLL_MS).contains(&(coarse.median_ms - fine.median_ms)), "{fine:?}, {coarse:?}");
+    assert!(
+        coarse.median.min_ms <= fine.median.max_ms && fine.median.min_ms <= coarse.median.max_ms,
+        "{fine:?}, {coarse:?}"
+    );
 }
