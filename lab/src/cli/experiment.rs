@@ -1,28 +1,34 @@
 //! `rumormill-lab experiment`.
 
+use std::cell::OnceCell;
 use std::ffi::OsString;
-use std::path::PathBuf;
-use std::sync::atomic::Ordering;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::{Args, ValueEnum};
 
 use super::answer::{announce, present};
-use super::candidate::{Selection, select};
+use super::candidate::{Candidate, Selection, select};
 use super::output::{new_folder, print};
+use super::overlap::{self, Plan};
+use super::pool::{INTERRUPTED, Pool};
 use super::test::Tested;
 use super::{End, coverage, first_given, interrupt, parse, sweep, test, units};
+use crate::bench::Bench;
+use crate::history::History;
 use crate::process::{Exception, Go, exception};
 use crate::report::text::printable;
 use crate::settings::Settings;
 use crate::studies::experiments::{Answer, Driver, broadcast, counter, fanout, kv};
 use crate::studies::sweep::Details;
+use crate::trace::Trace;
 
 /// An experiment keeps every request and reply in memory.
 const MAX_RATE: f64 = 2_000.0;
 const DEFAULT_RATE: f64 = 100.0;
 /// With so few nodes, the share that one value reaches varies widely.
 const COVERAGE_CLUSTERS: u32 = 10;
-const INTERRUPTED: &str = "interrupted before the experiment had an answer";
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Experiment {
@@ -146,7 +152,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
 
     let (answer, folder) = match experiment {
         Experiment::Broadcast => run_with_processes(broadcast::run, &parse(&words)?, options),
-        Experiment::Fanout if options.bin.is_some() => run_with_processes(fanout::run, &parse(&words)?, options),
+        Experiment::Fanout if options.bin.is_some() => run_fanout(&parse(&words)?, options),
         Experiment::Fanout => run_with_sweep(&parse(&[&words[..], &["--".into()], &options.args].concat())?),
         Experiment::Counter => run_with_processes(counter::run, &parse(&words)?, options),
         Experiment::Kv => run_with_processes(kv::run, &parse(&words)?, options),
@@ -180,11 +186,79 @@ fn run_coverage(options: &Options, nodes: u8, latency_ms: f64) -> Result<End, St
     coverage::run(&parse(&words)?)
 }
 
+/// A program that answers the requests of an experiment.
+struct Subject {
+    candidate: Candidate,
+    settings: Settings,
+    /// Counts the user's interrupts.
+    stop: Arc<AtomicUsize>,
+}
+
+impl Subject {
+    /// Makes one run, with a progress bar of its own.
+    fn run(&self, folder: &Path, bench: Bench) -> Result<(Settings, History, Trace), String> {
+        // The first interrupt already aborts the run.
+        let go = || if self.stop.load(Ordering::Relaxed) == 0 { Go::On } else { Go::ToTheEnd };
+        let (settings, history, trace) = test::run_with_progress(folder, bench, &self.candidate, false, None, &go)?;
+        if trace.is_cut_short { Err(INTERRUPTED.to_owned()) } else { Ok((settings, history, trace)) }
+    }
+
+    /// A warning about the first exception in the logs that runs have left in this folder.
+    fn find_exception(&self, folder: &Path) -> Option<String> {
+        (0..self.settings.nodes).find_map(|node| {
+            let Exception { description, .. } = exception(&test::log(folder, node))?;
+            Some(format!("n{node} logged an exception: {description}."))
+        })
+    }
+}
+
 fn run_with_processes(
     experiment: fn(&Settings, Driver<'_>) -> Result<Answer, String>,
     options: &test::Options,
-    Options { bin, args, experiment: kind, .. }: &Options,
+    given: &Options,
 ) -> Result<(Answer, PathBuf), String> {
+    let subject = prepare(options, given)?;
+    let folder = new_folder(&options.run.results, &subject.settings)?;
+    let mut answer = experiment(&subject.settings, &|bench| subject.run(&folder, bench))?;
+    answer.warnings.extend(subject.find_exception(&folder));
+    Ok((answer, folder))
+}
+
+/// Like [`run_with_processes`], but the runs overlap, each in a subfolder.
+fn run_fanout(options: &test::Options, given: &Options) -> Result<(Answer, PathBuf), String> {
+    let subject = prepare(options, given)?;
+    let Subject { candidate, settings, stop } = &subject;
+    let obstacle = match overlap::plan(options, settings, candidate, stop)? {
+        Plan::Overlap => None,
+        Plan::TakeTurns(reason) => Some(reason),
+        Plan::Failed(trial) => {
+            trial.discard();
+            Some("a trial without faults has failed".to_owned())
+        }
+    };
+    if let Some(reason) = &obstacle {
+        print(&format!("The runs take turns, because {}.\n", printable(reason)))?;
+    }
+
+    let folder = new_folder(&options.run.results, settings)?;
+    let candidate = Candidate { has_own_folders: obstacle.is_none(), ..candidate.clone() };
+    let pool = Pool::new(&folder, &candidate, settings.nodes, stop);
+    let logged = OnceCell::new();
+    let mut answer = fanout::run(settings, &|bench| subject.run(&folder, bench), &|names, job| {
+        pool.run_all(names, job)?;
+        if let Some(warning) = names.iter().find_map(|name| subject.find_exception(&folder.join(name))) {
+            logged.get_or_init(|| warning);
+        }
+        Ok(())
+    })?;
+    drop(pool);
+
+    answer.warnings.extend(logged.into_inner());
+    Ok((answer, folder))
+}
+
+/// Selects the program, and checks that it answers the requests of the experiment.
+fn prepare(options: &test::Options, Options { bin, args, experiment: kind, .. }: &Options) -> Result<Subject, String> {
     let run = &options.run;
     let selection = Selection { run, bin: bin.as_deref(), bin_for: &[], interval: None, args };
     let (candidate, mut settings) = select(&selection, run.settings()?)?;
@@ -211,21 +285,7 @@ fn run_with_processes(
             }
         }
     }
-
-    let folder = new_folder(&run.results, &settings)?;
-    let mut answer = experiment(&settings, &|bench| {
-        // The first interrupt already aborts the run.
-        let go = || if stop.load(Ordering::Relaxed) == 0 { Go::On } else { Go::ToTheEnd };
-        let (settings, history, trace) = test::run_with_progress(&folder, bench, &candidate, false, None, &go)?;
-        if trace.is_cut_short { Err(INTERRUPTED.to_owned()) } else { Ok((settings, history, trace)) }
-    })?;
-
-    let exception = |node| {
-        let Exception { description, .. } = exception(&test::log(&folder, node))?;
-        Some(format!("n{node} logged an exception: {description}."))
-    };
-    answer.warnings.extend((0..settings.nodes).find_map(exception));
-    Ok((answer, folder))
+    Ok(Subject { candidate, settings, stop })
 }
 
 /// Whether a trial has failed at `topology`, which the exercises do not mention.

@@ -18,6 +18,7 @@ mod new;
 mod options;
 mod output;
 mod overlap;
+mod pool;
 mod replay;
 mod shrink;
 mod sim;

@@ -32,7 +32,7 @@ use crate::shrink::{Case, Failure};
 use crate::trace::Trace;
 
 /// Steps of the progress bar.
-const PROGRESS_STEPS: u64 = 1_000;
+pub(super) const PROGRESS_STEPS: u64 = 1_000;
 /// The limits on parallel runs and processes while shrinking. Runs spend most of their time waiting.
 const MAX_CONCURRENT_RUNS: usize = 16;
 const MAX_PROCESSES: usize = 60;
@@ -328,7 +328,7 @@ pub(super) fn log(folder: &Path, node: usize) -> PathBuf {
     process::log_path(&folder.join(LOGS), node)
 }
 
-/// Like [`run_in`], with a progress bar and a file of the messages. `go` decides whether the run continues.
+/// Like [`run_and_log`], with a progress bar. `go` decides whether the run continues.
 pub(super) fn run_with_progress(
     folder: &Path,
     bench: Bench,
@@ -337,14 +337,26 @@ pub(super) fn run_with_progress(
     messages: Option<&mut BufWriter<File>>,
     go: &dyn Fn() -> Go,
 ) -> Result<(Settings, History, Trace), String> {
-    let name = &candidate.name;
-    let bar = progress_bar(name);
-    let done = run_in(folder, bench, candidate, show_stderr, messages, &mut |progress| {
+    let bar = progress_bar(&candidate.name);
+    let done = run_and_log(folder, bench, candidate, show_stderr, messages, &mut |progress| {
         show_progress(&bar, progress);
         go()
     });
     bar.finish_and_clear();
-    let (settings, history, trace) = done.map_err(|error| format!("{name} could not be run: {error}"))?;
+    done
+}
+
+/// Like [`run_in`], with a file of the messages.
+pub(super) fn run_and_log(
+    folder: &Path,
+    bench: Bench,
+    candidate: &Candidate,
+    show_stderr: bool,
+    messages: Option<&mut BufWriter<File>>,
+    progress: &mut dyn FnMut(&Progress) -> Go,
+) -> Result<(Settings, History, Trace), String> {
+    let (settings, history, trace) = run_in(folder, bench, candidate, show_stderr, messages, progress)
+        .map_err(|error| format!("{} could not be run: {error}", candidate.name))?;
 
     // The runs of an experiment share a folder.
     let names = (1..).map(|run| if run == 1 { "messages.tsv".to_owned() } else { format!("messages-{run}.tsv") });
@@ -464,7 +476,7 @@ pub(super) fn report_line(tested: &Tested, challenge: Option<&Challenge>) -> Str
     format!("{}Report: {}\n", stderr.unwrap_or_default(), tested.folder.join("report.html").display())
 }
 
-fn progress_bar(name: &str) -> ProgressBar {
+pub(super) fn progress_bar(name: &str) -> ProgressBar {
     // Concurrent runs get a line each. Nothing is drawn when stderr is not a terminal.
     static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
     let bar = BARS.add(ProgressBar::new(PROGRESS_STEPS));

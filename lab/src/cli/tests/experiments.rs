@@ -73,6 +73,50 @@ fn a_node_that_pushes_once_gets_the_share_that_each_fanout_delivers() {
         "{output}"
     );
     assert_contains(&result_file("pushes", "report.html"), &["Delivery against messages"]);
+    let exercise = format!("K = 2, as fanout 2 every 200 ms, reaches {:.1} % of the nodes", delivered("2/200"));
+    assert_contains(&one_line(&output), &[&exercise, "ignores `gossip_interval_ms`"]);
+    assert!(!output.contains('≤') && !output.contains("take turns"), "{output}");
+    assert_contains(&result_file("pushes", "2-200-calm/messages.tsv"), &["push"]);
+}
+
+#[test]
+fn a_latency_that_only_reads_reveal_is_marked_as_a_bound() {
+    let encodes = FLOOD
+        .replace(r#"message=body["message"])"#, r#"text=f"<{body['message']}>")"#)
+        .replace("elif kind !=", "elif kind == 'push': seen.append(int(body['text'][1:-1]))\n    elif kind !=");
+
+    let output = run("encodes", "experiment fanout --node-count 2 --rate 10", &encodes);
+
+    assert_contains(between(&output, "your node", "lossy"), &["≤"]);
+    assert_contains(&output, &["includes the wait for a client's read"]);
+}
+
+#[test]
+fn an_invalid_run_of_fanout_is_repeated_alone_and_reported() {
+    // Only the runs of the settings have their working directory in a folder with this name.
+    let crashes_once = format!(
+        "import os\nif 'your-node-calm' in os.getcwd():\n    try: os.mkdir('{}')\n    except FileExistsError: pass\n    \
+         else: CRASH = True{}",
+        path("crashed").display(),
+        flood_with("elif kind == 'broadcast' and 'CRASH' in globals(): raise KeyError('once')")
+    );
+
+    let output = run("once", "experiment fanout --node-count 2 --rate 10", &crashes_once);
+
+    assert_contains(&output, &["calm: This run is a repetition, because the first was invalid", "KeyError: 'once'"]);
+    assert_contains(between(&output, "your node", "Warning"), &["lossy"]);
+}
+
+#[test]
+fn the_runs_of_fanout_take_turns_if_the_nodes_need_the_users_directory() {
+    let output = run(
+        "turns",
+        "experiment fanout --node-count 2 --rate 10",
+        &format!("open('../{}/node.py'){FLOOD}", path("").file_name().unwrap().display()),
+    );
+
+    assert_contains(&output, &["take turns, because the nodes work only in this directory", "your node"]);
+    assert!(!output.contains("invalid"), "{output}");
 }
 
 #[test]

@@ -2,30 +2,32 @@
 
 mod measured;
 mod plots;
-
-use std::collections::BTreeMap;
+mod runs;
 
 use serde_json::json;
 
 use super::answer::{Answer, row};
-use super::kv::partitioned;
-use super::observation::{Driver, Observation, supports};
-use crate::bench::Bench;
+use super::observation::{Driver, supports};
 use crate::report::MESSAGES_PER_OP_LIMIT;
-use crate::report::text::{bytes, ms, ms_or_none, percent, ratio};
-use crate::settings::{Planned, Scheduled, Settings, Tuning};
+use crate::report::text::{bytes, ms, percent, ratio};
+use crate::settings::Settings;
 use crate::studies::sweep::{Condition, Details, Sweep, has_fanout};
-use crate::trace::log::MAX_LOGGED_BYTES;
 use measured::{Choice, Measured, Quality, Setting};
+use runs::Runs;
 
 pub(crate) use measured::PROFILE;
+pub(crate) use runs::{Job, Pool};
 
 pub(crate) const FANOUTS: [u8; 4] = [1, 2, 3, 6];
 pub(crate) const INTERVALS_MS: [u32; 3] = [50, 100, 200];
+/// The fanout of the exercise, with the default interval.
+const EXERCISE: Choice = Choice::Random { fanout: 2, interval_ms: 200 };
+/// Chance explains this difference between the messages of two runs, as a share of the larger count.
+const COST_NOISE: f64 = 0.25;
 
 /// Measures each setting with and without a partition, on nodes that receive it through `configure`. Nodes without
 /// that request are measured as they are.
-pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
+pub(crate) fn run(settings: &Settings, driver: Driver<'_>, pool: Pool<'_>) -> Result<Answer, String> {
     let choices: Vec<Choice> =
         if supports(settings, driver, "configure", json!({"fanout": 1, "gossip_interval_ms": 200}))? {
             let with_each_interval = |fanout| INTERVALS_MS.map(|interval_ms| Choice::Random { fanout, interval_ms });
@@ -34,62 +36,37 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             vec![Choice::Fixed]
         };
 
-    let mut runs = Runs::default();
-    let mut measured = Vec::new();
-    for choice in choices {
-        let calm = runs.measure(settings, choice, Condition::Calm, driver)?;
-        let split = runs.measure(settings, choice, Condition::Partition, driver)?;
-        measured.push(Setting { choice, calm, split });
+    let Runs { settings: measured, kept, warnings } = runs::measure(settings, &choices, pool)?;
+    let mut audits = Vec::new();
+    if ignores_interval(&measured) {
+        audits.push(
+            "The interval had no effect on messages or latency, so the rows of each fanout repeat one result. The node \
+             ignores `gossip_interval_ms`, or has nothing to batch at this rate."
+                .to_owned(),
+        );
     }
-
-    let Runs { kept, mut warnings, failures, .. } = runs;
-    warnings.extend(failures.into_values());
-    Ok(Answer { runs: kept, ..summarize(settings, &measured, warnings) })
+    if measured.iter().any(|setting| setting.calm.is_latency_from_reads || setting.split.is_latency_from_reads) {
+        audits.push(
+            "A time with ≤ is an upper bound: the lab did not find every value in the nodes' messages, so it includes \
+             the wait for a client's read."
+                .to_owned(),
+        );
+    }
+    Ok(Answer { runs: kept, audits, ..summarize(settings, &measured, warnings) })
 }
 
-/// What the runs of real processes leave for the report.
-#[derive(Default)]
-struct Runs {
-    kept: Vec<(String, Observation)>,
-    logged_bytes: usize,
-    warnings: Vec<String>,
-    /// The mistake of the first lossy run, and that of the first invalid one.
-    failures: BTreeMap<Quality, String>,
-}
-
-impl Runs {
-    fn measure(
-        &mut self,
-        calm: &Settings,
-        choice: Choice,
-        condition: Condition,
-        driver: Driver<'_>,
-    ) -> Result<Measured, String> {
-        let mut settings = if condition == Condition::Calm { calm.clone() } else { partitioned(calm) };
-        if let Choice::Random { fanout, interval_ms } = choice {
-            let tuning = Tuning { fanout: Some(fanout.into()), interval_ms: Some(interval_ms), strategy: None };
-            settings.faults.schedule.insert(0, Scheduled { at_us: 0, what: Planned::Configure(None, tuning) });
-        }
-        let mut bench = Bench::new(settings);
-        bench.end_when_converged();
-        let run = Observation::new(bench, std::iter::empty(), driver)?;
-        let measured = Measured::of_run(&run, condition);
-
-        let name = format!("{}, {}", choice.label(), condition.name());
-        self.warnings.extend(run.warnings().into_iter().map(|warning| format!("{name}: {warning}")));
-        if let Some(mistake) = run.mistake() {
-            self.failures.entry(measured.quality).or_insert_with(|| format!("{name}: {mistake}"));
-        }
-
-        self.logged_bytes += run.trace.net.peer_bytes as usize;
-        if self.logged_bytes <= MAX_LOGGED_BYTES {
-            self.kept.push((name, run));
-        } else {
-            self.warnings
-                .push(format!("The messages of {name} are only in its .tsv file, because the report is full."));
-        }
-        Ok(measured)
-    }
+/// Whether the shortest and the longest interval have the same figures with every fanout.
+fn ignores_interval(settings: &[Setting]) -> bool {
+    let [shortest_ms, .., longest_ms] = INTERVALS_MS;
+    let is_same_cost = |a: &Measured, b: &Measured| (a.per_op - b.per_op).abs() < COST_NOISE * a.per_op.max(b.per_op);
+    let has_one_result = |intervals: &[Setting]| {
+        let [shortest, .., longest] = intervals else { return false };
+        // A node that waits for the interval at each hop is slower by at least the difference.
+        let is_same_latency = latency_ms(longest) - latency_ms(shortest) < f64::from(longest_ms - shortest_ms);
+        is_same_latency && is_same_cost(&shortest.calm, &longest.calm) && is_same_cost(&shortest.split, &longest.split)
+    };
+    let has_figures = settings.iter().all(|setting| setting.quality() != Quality::Invalid);
+    has_figures && settings.chunks(INTERVALS_MS.len()).all(has_one_result)
 }
 
 /// Summarizes a sweep with and without partitions, whose runs are all valid. Its only cells without a fanout are those
@@ -119,6 +96,9 @@ fn summarize(common: &Settings, settings: &[Setting], warnings: Vec<String>) -> 
              operation. Batch the values of an interval into one message, and resend those that a peer has missed."
         ),
     };
+    if let Some(exercise) = settings.iter().find(|setting| setting.choice == EXERCISE) {
+        verdict += &describe_exercise(exercise);
+    }
     if settings.iter().any(|setting| setting.choice == Choice::Fixed) {
         verdict += " To compare twelve settings, answer `configure`, which has the integers `fanout` and \
                     `gossip_interval_ms`, with `configure_ok`.";
@@ -154,10 +134,10 @@ fn table(settings: &[Setting]) -> Vec<Vec<String>> {
         ("delivered", |setting| percent(setting.calm.delivered)),
         ("msgs per\nbroadcast", |setting| ratio(setting.calm.per_broadcast)),
         ("bytes/op", |setting| bytes(setting.calm.bytes_per_op)),
-        ("latency", |setting| ms_or_none(setting.calm.latency_ms)),
+        ("latency", |setting| setting.calm.latency()),
         ("split:\nmsgs/op", |setting| ratio(setting.split.per_op)),
         ("split:\ndelivered", |setting| percent(setting.split.delivered)),
-        ("split:\ncatch-up", |setting| ms_or_none(setting.split.latency_ms)),
+        ("split:\ncatch-up", |setting| setting.split.latency()),
         (&limit, |setting| grade(setting).to_owned()),
     ];
     if settings.iter().all(|setting| setting.calm.delivered.min(setting.split.delivered) == 1.0) {
@@ -188,12 +168,28 @@ fn name(choice: Choice) -> String {
 }
 
 fn describe(Setting { choice, calm, .. }: &Setting) -> String {
-    let latency = ms_or_none(calm.latency_ms);
+    let latency = calm.latency();
     format!(
         "{} ({latency}, {} msgs/op, {} per broadcast)",
         name(*choice),
         ratio(calm.per_op),
         ratio(calm.per_broadcast)
+    )
+}
+
+/// One sentence, with a leading space. Empty if the setting has no valid figures.
+fn describe_exercise(setting: &Setting) -> String {
+    if setting.quality() == Quality::Invalid {
+        return String::new();
+    }
+
+    let Setting { choice, calm, .. } = setting;
+    format!(
+        " The exercise's K = 2, as {}, reaches {} of the nodes in {}, for {} messages per operation.",
+        name(*choice),
+        percent(calm.delivered),
+        calm.latency(),
+        ratio(calm.per_op)
     )
 }
 

@@ -11,6 +11,8 @@
 //! tolerances do not hold for 25 nodes, where confirmations take longer. A report grants another program some slack on
 //! top, and calls `convergence_ms` right up to twice the lab's time.
 
+use std::cell::RefCell;
+
 use clap::Parser as _;
 use rumormill::options::Options;
 use rumormill_core::Config;
@@ -189,12 +191,47 @@ fn an_audit_names_wrong_and_missing_figures() {
     assert_eq!(audited(f64::NAN), "The nodes' stats does not report b; it is right in a.");
 }
 
+/// The answer of `experiment fanout` for simulated nodes that are tuned through `configure`.
+fn fanout_answer(settings: &Settings) -> Answer {
+    let driver = simulated(Config::default());
+    fanout::run(settings, &driver, &|names, job| (0..names.len()).try_for_each(|index| job(index, &driver))).unwrap()
+}
+
 #[test]
 fn fanout_configures_each_setting() {
     let settings = Settings { time_limit_us: SECOND, recovery_us: 60 * SECOND, ..settings(Workload::Broadcast, 0) };
-    let table = fanout::run(&settings, &simulated(Config::default())).unwrap().table;
+    let Answer { table, audits, .. } = fanout_answer(&settings);
     let cost = |label| table.iter().find(|row| row[0] == label).unwrap()[1].parse::<f64>().unwrap();
     assert!(cost("6/50") > 2.0 * cost("1/200"), "{table:?}");
+    assert!(audits.is_empty(), "the node uses the interval, and the lab reads its messages: {audits:?}");
+}
+
+#[test]
+fn fanout_repeats_disturbed_runs_alone_until_that_does_not_help() {
+    let settings = Settings { nodes: 2, rate: 5.0, time_limit_us: SECOND, ..settings(Workload::Broadcast, 0) };
+    let disturbed = ["1-100-calm", "2-50-calm", "6-200-calm"];
+    // The second of these runs is also late on its own.
+    let is_late = |name: &str, is_alone: bool| disturbed.contains(&name) && (!is_alone || name == disturbed[1]);
+    let repeated = RefCell::new(Vec::new());
+    let pool = |names: &[String], job: fanout::Job<'_>| {
+        let is_alone = names.len() == 1;
+        if is_alone {
+            repeated.borrow_mut().extend_from_slice(names);
+        }
+        (0..names.len()).try_for_each(|index| {
+            job(index, &|bench| {
+                let (settings, history, mut trace) = simulated(Config::default())(bench)?;
+                trace.lateness.worst_us = if is_late(&names[index], is_alone) { SECOND / 2 } else { 0 };
+                Ok((settings, history, trace))
+            })
+        })
+    };
+
+    let answer = fanout::run(&settings, &simulated(Config::default()), &pool).unwrap();
+
+    assert_eq!(repeated.take(), disturbed[..2]);
+    let late = answer.warnings.iter().filter_map(|warning| Some(warning.split_once(": The machine")?.0));
+    assert_eq!(late.collect::<Vec<_>>(), ["2/50, calm", "6/200, calm"]);
 }
 
 /// The number in a cell such as "1,250 ms".
@@ -216,7 +253,7 @@ fn fanout_names_the_fastest_setting_by_both_counts() {
         ..settings(Workload::Broadcast, 0)
     };
 
-    let Answer { table, verdict, .. } = fanout::run(&settings, &simulated(Config::default())).unwrap();
+    let Answer { table, verdict, .. } = fanout_answer(&settings);
 
     // The columns are the setting, the two counts, the bytes and the latency.
     let fastest = |marks: &[&str]| {

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, HashSet};
 
 use super::super::observation::Observation;
 use crate::check::figures::quantiles;
+use crate::diagnostic::route::Learning;
 use crate::history::{Answer, Call, Op, Phase};
 use crate::report::MESSAGES_PER_OP_LIMIT;
-use crate::report::text::share;
+use crate::report::text::{ms_or_none, share};
 use crate::studies::sweep::{Cell, Condition, Point};
 use crate::trace::NEVER;
 
@@ -61,9 +62,17 @@ pub(super) struct Measured {
     pub delivered: f64,
     /// The median latency. With partitions, that would mostly measure their length, so it is the slowest catch-up.
     pub latency_ms: Option<f64>,
+    /// Whether some values travelled in a form that the lab cannot read, so that only a later read showed them.
+    pub is_latency_from_reads: bool,
 }
 
 impl Measured {
+    /// The latency, marked if it is only an upper bound.
+    pub(super) fn latency(&self) -> String {
+        let is_bound = self.is_latency_from_reads && self.latency_ms.is_some_and(f64::is_finite);
+        format!("{}{}", if is_bound { "≤ " } else { "" }, ms_or_none(self.latency_ms))
+    }
+
     /// The figures of a valid run, in which every value has reached every node.
     pub(super) fn of_valid(point: &Point, per_broadcast: f64) -> Self {
         Self {
@@ -72,6 +81,7 @@ impl Measured {
             per_broadcast,
             bytes_per_op: point.bytes_per_op.mean,
             delivered: 1.0,
+            is_latency_from_reads: false,
             latency_ms: match point.cell.condition {
                 Condition::Calm => point.median_ms(),
                 Condition::Partition => point.max_ms(),
@@ -82,7 +92,10 @@ impl Measured {
     pub(super) fn of_run(run: &Observation, condition: Condition) -> Self {
         // Only the condition of the cell affects the figures.
         let cell = Cell { strategy: String::new(), fanout: 0, interval_ms: 0, condition };
-        let figures = Self::of_valid(&Point::of_run(cell, &run.run()), run.judgement.messages_per_broadcast());
+        let figures = Self {
+            is_latency_from_reads: Learning::of(&run.history, &run.trace).is_unexplained,
+            ..Self::of_valid(&Point::of_run(cell, &run.run()), run.judgement.messages_per_broadcast())
+        };
         if run.failure().is_none() {
             return figures;
         }
