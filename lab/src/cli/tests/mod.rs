@@ -7,8 +7,8 @@ mod last_line;
 mod learners;
 mod maelstrom;
 mod schedules;
-mod slivers;
 mod shrink;
+mod slivers;
 mod starters;
 mod unfinished;
 

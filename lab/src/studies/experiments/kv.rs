@@ -24,6 +24,7 @@ use super::observation::{
 use super::slowest::Slowest;
 use crate::bench::{Bench, Probe, Sample, Steering};
 use crate::check::figures::quantiles;
+use crate::judgement::Quantiles;
 use crate::report::plot::{Axis, Colour, Layer, Panel, Sheet, fault_lanes, in_seconds};
 use crate::report::text::{percent, ratio, share};
 use crate::settings::{Micros, Planned, Scheduled, Settings};
@@ -31,7 +32,7 @@ use convergence::{Write, writes};
 use polling::OutdatedFirst;
 use requests::{KEYS, encode, key, number, written};
 
-/// How far the nodes' estimates may be from the lab's figures.
+/// How far the lab's figures may lie outside the bounds that the nodes report.
 const MEDIAN_TOLERANCE_MS: f64 = 1_000.0;
 const MAX_TOLERANCE_MS: f64 = 1_500.0;
 const STALE_TOLERANCE: f64 = 0.15;
@@ -44,6 +45,8 @@ pub(super) struct Figures {
     pub max: Bounds,
     pub messages_per_write: f64,
     pub stale_share: f64,
+    /// The further share of the reads that may have been stale.
+    pub unjudged_share: f64,
 }
 
 /// Both views of one run.
@@ -96,6 +99,7 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             line("convergence, max (bench_stats)", |figures| figures.max.to_string()),
             line("messages per write (bench_report)", |figures| ratio(figures.messages_per_write)),
             line("stale reads (bench_stats)", |figures| percent(figures.stale_share)),
+            line("unjudged reads (bench_stats)", |figures| percent(figures.unjudged_share)),
         ],
         verdict: format!(
             "{}With the partition, {} of the reads were stale instead of {}, and the slowest write took {} to converge{}. \
@@ -131,10 +135,10 @@ fn audit_reports(runs: &[Observation], columns: &[Compared], has_txn: bool) -> V
     let mut report = Vec::new();
     for (run, Compared { lab, nodes }) in runs.iter().zip(columns) {
         let mut add = |field, error, tolerance| stats.push(Deviation { field, error, tolerance });
-        add("convergence_ms_median", lab.median.error_of(nodes.median.max_ms), MEDIAN_TOLERANCE_MS);
-        add("convergence_ms_max", lab.max.error_of(nodes.max.max_ms), MAX_TOLERANCE_MS);
+        add("confirmed_ms_median", error_of_confirmation(lab.median, nodes.median), MEDIAN_TOLERANCE_MS);
+        add("confirmed_ms_max", error_of_confirmation(lab.max, nodes.max), MAX_TOLERANCE_MS);
         if has_txn {
-            add("stale_reads", nodes.stale_share - lab.stale_share, STALE_TOLERANCE);
+            add("stale_reads", nodes.error_of_stale_reads(lab.stale_share), STALE_TOLERANCE);
         }
 
         let count = |kind, node| run.samples(kind).filter(|sample| sample.probe.node == node).count();
@@ -154,6 +158,9 @@ fn audit_reports(runs: &[Observation], columns: &[Compared], has_txn: bool) -> V
     }
 
     let mut audits = vec![audit("bench_stats", &stats), audit("bench_report", &report)];
+    if columns.iter().any(|Compared { nodes, .. }| nodes.max.is_coarse()) {
+        audits.push("The nodes' times are upper bounds, because they include the wait for confirmations.".to_owned());
+    }
     if !has_txn {
         audits.push("Without txn, the lab polls with kv_read, so it cannot check stale_reads.".to_owned());
     }
@@ -161,6 +168,11 @@ fn audit_reports(runs: &[Observation], columns: &[Compared], has_txn: bool) -> V
         audits.push(BOUND_NOTE.to_owned());
     }
     audits
+}
+
+/// A confirmation can follow the convergence by any time, so only an earlier one is wrong. NaN if none is reported.
+pub(super) fn error_of_confirmation(convergence: Bounds, confirmed: Bounds) -> f64 {
+    convergence.error_of(confirmed.max_ms).clamp(f64::NEG_INFINITY, 0.0)
 }
 
 /// Splits the cluster in halves, except for the first and the last tenth of the load.
@@ -215,23 +227,31 @@ impl Figures {
             max: Bounds { min_ms: min.max, max_ms: max.max },
             messages_per_write: run.trace.net.peer_sent as f64 / writes.len() as f64,
             stale_share: stale_share(&reads(run)),
+            unjudged_share: 0.0,
         }
     }
 
     pub(super) fn reported(run: &Observation) -> Self {
         let total = |kind, field| run.reported(kind, field).sum::<f64>();
         // A node without writes reports 0.
-        let times = |field| {
+        let confirmed = |field, pick: fn(Quantiles) -> f64| {
             let times = quantiles(run.reported("bench_stats", field).filter(|ms| *ms > 0.0).collect());
             let is_reported_by_all = !total("bench_stats", field).is_nan();
-            is_reported_by_all.then_some(times)
+            Bounds { min_ms: 0.0, max_ms: if is_reported_by_all { pick(times) } else { f64::NAN } }
         };
         Self {
-            median: Bounds::exact(times("convergence_ms_median").map_or(f64::NAN, |times| times.median)),
-            max: Bounds::exact(times("convergence_ms_max").map_or(f64::NAN, |times| times.max)),
+            median: confirmed("confirmed_ms_median", |times| times.median),
+            max: confirmed("confirmed_ms_max", |times| times.max),
             messages_per_write: total("bench_report", "total_gossip_msgs") / total("bench_report", "total_writes"),
             stale_share: total("bench_stats", "stale_reads") / total("bench_stats", "reads"),
+            unjudged_share: total("bench_stats", "unjudged_reads") / total("bench_stats", "reads"),
         }
+    }
+
+    /// How far the nodes' range of stale reads is from the true share. A node need not report unjudged reads.
+    pub(super) fn error_of_stale_reads(&self, true_share: f64) -> f64 {
+        let error = self.stale_share - true_share;
+        if error < 0.0 { (error + self.unjudged_share.max(0.0)).min(0.0) } else { error }
     }
 
     fn has_converged(&self) -> bool {

@@ -13,7 +13,8 @@ use crate::trace::log::{Logged, Party};
 /// `shortfall` is the sum of the acknowledged increments minus the total. An update that a store has lost or refused
 /// makes every node's total wrong.
 pub(super) fn explain(view: &View<'_>, read: &Op, shortfall: i128, are_all_wrong: bool, failure: &mut Diagnostic) {
-    let is_loss = |first: &Logged, second: &Logged| !first.json()["value"].is_string() && !continues(view, first, second);
+    let is_loss =
+        |first: &Logged, second: &Logged| !first.json()["value"].is_string() && !continues(view, first, second);
     let in_store =
         || view.lost_update(0..=view.trace.final_us, is_loss).or_else(|| explain_refused_cas(view, shortfall));
     if are_all_wrong && let Some(explanation) = in_store() {
