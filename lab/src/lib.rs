@@ -30,6 +30,7 @@
 //! | `history`, `trace` | the observations of a run |
 //! | `recording` | saves a run as a list of events |
 //! | `shrink` | minimizes a failing run |
+//! | `load` | how much of the requested load has succeeded |
 //! | `check` | general checkers, and building blocks for data type checkers |
 //! | `judge` | selects and orders the checkers |
 //! | `diagnostic` | a finding of a checker, as data: symptom, evidence and cause |
@@ -51,6 +52,7 @@ mod fault;
 mod history;
 mod judge;
 mod judgement;
+mod load;
 mod net;
 mod process;
 mod recording;

@@ -17,18 +17,19 @@ const MAY_IMPORT: &[(&str, &str)] = &[
     ("saved", ""),
     ("samples", "saved"),
     ("recording", "settings history trace fault"),
-    ("check", "settings history trace judgement diagnostic"),
+    ("load", "settings history trace"),
+    ("check", "settings history trace judgement diagnostic load"),
     ("workload", "settings history trace judgement diagnostic check"),
     ("judge", "settings history trace judgement diagnostic check workload"),
     ("bench", "settings history trace net fault recording workload"),
     ("process", "settings history trace bench samples"),
     ("sim", "settings history trace recording bench workload"),
     ("shrink", "settings history trace judgement diagnostic fault recording"),
-    ("report", "settings history trace judgement diagnostic"),
+    ("report", "settings history trace judgement diagnostic load"),
     ("studies", "settings history trace judgement diagnostic net recording check judge bench sim report"),
     (
         "cli",
-        "saved settings history trace judgement diagnostic fault explore recording check judge bench \
+        "saved settings history trace judgement diagnostic fault explore recording load check judge bench \
          process sim shrink report studies samples",
     ),
 ];

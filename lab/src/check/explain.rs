@@ -12,7 +12,7 @@ use super::{held_input, split_key};
 use crate::diagnostic::{Event, Evidence, Explanation};
 use crate::history::{Call, Doubt, Op, Outcome};
 use crate::settings::{Micros, SECOND};
-use crate::trace::log::{Logged, Party, joined_messages};
+use crate::trace::log::{Logged, Party, is_request, joined_messages};
 use crate::trace::patterns::{LostUpdate, ServiceCall};
 use crate::trace::{Complaint, Violation};
 
@@ -33,10 +33,6 @@ pub(super) fn objection_of_lab(op: &Op) -> Option<&Doubt> {
         Outcome::Info { why: why @ Doubt::LabRequires(_) } => Some(why),
         Outcome::Ok { .. } | Outcome::Fail { .. } | Outcome::Info { .. } => None,
     }
-}
-
-pub(super) fn is_request(body: &Value) -> bool {
-    !body["msg_id"].is_null() && body["in_reply_to"].is_null()
 }
 
 fn refusal(call: &ServiceCall) -> Evidence {

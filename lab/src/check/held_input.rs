@@ -3,12 +3,11 @@
 
 use std::collections::HashSet;
 
-use super::explain::is_request;
 use super::view::View;
 use crate::diagnostic::{Event, Evidence, Explanation};
 use crate::history::Op;
 use crate::settings::{Micros, SECOND};
-use crate::trace::log::{Logged, Party};
+use crate::trace::log::{Logged, Party, is_request};
 
 /// A reply within this time of an input follows it directly, even on a busy machine.
 const WAKE_UP_US: Micros = SECOND / 10;

@@ -7,9 +7,10 @@ use super::figures::quantiles;
 use super::flood::Flood;
 use super::view::View;
 use super::words::millis;
-use super::{Found, load, machine};
+use super::{Found, machine};
 use crate::diagnostic::{Evidence, Maelstrom};
 use crate::history::Phase;
+use crate::load;
 
 /// Warn if the clients invoke less than this fraction of the requested operations.
 const WARN_BELOW: f64 = 0.8;

@@ -5,9 +5,9 @@
 
 use super::text::printable;
 use super::{Report, Run};
-use crate::check::Sliver;
 use crate::diagnostic::Diagnostic;
 use crate::judgement::Validity;
+use crate::load::Sliver;
 
 /// How much a mistake matters. The fields are in order of importance, and a greater value is worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

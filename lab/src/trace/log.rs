@@ -49,6 +49,11 @@ pub(crate) struct Logged {
     pub body: Box<[u8]>,
 }
 
+/// Whether a message with this body expects a reply.
+pub(crate) fn is_request(body: &serde_json::Value) -> bool {
+    !body["msg_id"].is_null() && body["in_reply_to"].is_null()
+}
+
 impl Logged {
     /// The parsed body, or `null`.
     pub(crate) fn json(&self) -> serde_json::Value {

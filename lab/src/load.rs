@@ -5,9 +5,8 @@
 
 use std::fmt;
 
-use super::words::seconds;
 use crate::history::{History, Phase};
-use crate::settings::Settings;
+use crate::settings::{SECOND, Settings};
 use crate::trace::Trace;
 
 /// A sliver is less than this fraction of the requested operations.
@@ -16,13 +15,14 @@ const SLIVER_BELOW: f64 = 0.1;
 const ENOUGH_OPERATIONS: usize = 1_000;
 
 /// The number of operations that the rate asks for while the load lasts.
-pub(super) fn requested(settings: &Settings, trace: &Trace) -> f64 {
+pub(crate) fn requested(settings: &Settings, trace: &Trace) -> f64 {
     let lasted_us = trace.main_until_us.saturating_sub(trace.main_from_us);
-    settings.rate * seconds(settings.ops_until_us.map_or(lasted_us, |until| until.min(lasted_us)))
+    let loaded_us = settings.ops_until_us.map_or(lasted_us, |until| until.min(lasted_us));
+    settings.rate * loaded_us as f64 / SECOND as f64
 }
 
 /// Whether chance explains a count. The gaps between operations are random, so this tolerates four standard deviations.
-pub(super) fn is_noise(count: usize, requested: f64) -> bool {
+pub(crate) fn is_noise(count: usize, requested: f64) -> bool {
     requested - (count as f64) < 4.0 * (requested / 3.0).sqrt() + 1.0
 }
 
