@@ -34,6 +34,14 @@ impl<S: Storage> Rumor<S> {
         true
     }
 
+    /// Whether this node is the collector, and its timer runs. A report must not advance that timer: after an exchange
+    /// with the last node to report, both would complete the agreement, and both would send notices.
+    pub(super) fn is_collecting(&self, shared: &Shared<S>, now: Instant) -> bool {
+        self.uses_trees(shared, now)
+            && shared.timers.is_armed(Timer::Exchange)
+            && collector(shared) == Some(shared.me())
+    }
+
     /// If a peer's message has just completed the agreement, notifies all peers. This node is then the collector, or has
     /// ended an outage that the others would notice only with their next probe. O(peers).
     pub(super) fn notify_if_complete(&self, shared: &mut Shared<S>, comparison: Comparison) {

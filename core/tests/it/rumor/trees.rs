@@ -11,8 +11,6 @@ use crate::support::{CALM, HOSTILE, Sim, abuse, for_seeds, messages_during, samp
 const PEERS: u64 = NODES as u64 - 1;
 /// The limit of the exercise.
 const MESSAGES_PER_VALUE_MAX: u64 = 30;
-/// The budget for a value on an idle cluster, which shares its agreement with no other value.
-const MESSAGES_PER_ISOLATED_VALUE_MAX: u64 = 80;
 
 fn with_trees() -> Options {
     options(true)
@@ -60,12 +58,13 @@ fn the_agreement_on_an_isolated_value_takes_a_report_and_a_notice_per_node() {
     for_seeds(sample(4), |seed| {
         let mut sim = quiet_cluster(seed, with_trees());
 
-        let messages = messages_of_load(&mut sim, 1, 1);
+        broadcast(&mut sim, 7, 1);
+        // The value has arrived by then, and the author has its acknowledgement.
+        sim.run_for_ms(2_000);
 
-        // The author also asks one peer for an acknowledgement.
-        let least = 3 * PEERS + 2;
-        // Timers have jitter. One that expires just before the notice adds an ordinary exchange.
-        assert!((least..MESSAGES_PER_ISOLATED_VALUE_MAX).contains(&messages), "{messages} messages");
+        let messages = messages_during(&mut sim, |sim| _ = sim.fall_silent(60_000));
+
+        assert_eq!(messages, 2 * PEERS);
         assert!(sim.nodes().all(rumormill_core::Member::is_settled));
     });
 }
