@@ -15,8 +15,8 @@ macro_rules! sizes {
 }
 
 sizes! {
-    Node<Tiny>: 22_568,
-    Node<Small>: 296_792,
+    Node<Tiny>: 22_896,
+    Node<Small>: 303_456,
     Replica<Tiny>: 12_200,
     Store<Tiny>: 10_152,
     Gossip<Tiny>: 6_632,
