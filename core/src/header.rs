@@ -33,8 +33,6 @@ pub struct Header<'a> {
     /// `floor`: the GC watermark, which is the latest timestamp among the sender's purged tombstones, in microseconds;
     /// 0 for none.
     pub floor_us: u64,
-    /// `cut`: the sender's progress in the current GC round.
-    pub gc_round: Option<GcRound<'a>>,
     /// `full`: the digest and entries are everything the sender has for the receiver.
     pub full: bool,
     /// `want`: what the sender requests.
@@ -162,15 +160,6 @@ pub enum Want {
     Reply,
     /// The entries that the sender is missing.
     Gap,
-}
-
-/// The sender's progress in a round of tombstone garbage collection.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct GcRound<'a> {
-    /// The sender's current round.
-    pub round: u32,
-    /// The members that the sender has caught up with: it has everything that they had at the start of this round.
-    pub reached: Holders<'a>,
 }
 
 /// The members known to have a state.

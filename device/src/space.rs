@@ -54,6 +54,13 @@ pub const fn area_bytes<F: NorFlash>(limits: &Limits, buffer: usize) -> usize {
     2 * (state + headroom + Log::<F>::reserved_bytes(buffer)).next_multiple_of(F::ERASE_SIZE)
 }
 
+/// Whether a size includes the tombstones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tombstones {
+    Counted,
+    Evicted,
+}
+
 /// Whether a change may be made if a bank has `capacity` bytes, including its `margin`. O(entries).
 // Not inlined, so that its stack frame is released before the change is made.
 #[inline(never)]
@@ -63,12 +70,17 @@ pub(crate) fn admits<S: Application, F: NorFlash>(
     capacity: usize,
     margin: usize,
 ) -> bool {
-    copy_bytes::<S, F>(member) + required_free_bytes(member, change, margin) <= capacity
+    copy_bytes::<S, F>(member, Tombstones::Counted) + required_free_bytes(member, change, margin) <= capacity
 }
 
 /// The bytes that the state leaves free in a bank of `capacity` bytes, before its `margin`. O(entries).
-pub(crate) fn free_bytes<S: Application, F: NorFlash>(member: &Member<S>, capacity: usize, margin: usize) -> usize {
-    capacity.saturating_sub(copy_bytes::<S, F>(member) + margin)
+pub(crate) fn free_bytes<S: Application, F: NorFlash>(
+    member: &Member<S>,
+    tombstones: Tombstones,
+    capacity: usize,
+    margin: usize,
+) -> usize {
+    capacity.saturating_sub(copy_bytes::<S, F>(member, tombstones) + margin)
 }
 
 /// The space that the state must leave free for a change to be made. Deletions need the least, because they are the
@@ -94,7 +106,7 @@ fn required_free_bytes<S: Application>(member: &Member<S>, change: &Change<'_>, 
 }
 
 /// The size of a copy of the state with the pending changes, slightly rounded up.
-fn copy_bytes<S: Application, F: NorFlash>(member: &Member<S>) -> usize {
+fn copy_bytes<S: Application, F: NorFlash>(member: &Member<S>, tombstones: Tombstones) -> usize {
     let replica = member.replica();
     let causality = &replica.causality;
     let ids = member.members().chain([member.id(member.me())]).map(|id| text_bytes(id.len())).sum();
@@ -111,6 +123,10 @@ fn copy_bytes<S: Application, F: NorFlash>(member: &Member<S>) -> usize {
         let mut cursor = replica.store.seek(id, 0);
         let mut last_seq = 0;
         while let Some((seq, entry)) = replica.store.next(&mut cursor, causality) {
+            if tombstones == Tombstones::Evicted && LwwMap::<S>::is_deletion(&entry) {
+                continue;
+            }
+
             if open_batch >= S::LIMITS.staged_bytes {
                 total += Log::<F>::aligned(HEAD + open_batch);
                 open_batch = 0;

@@ -5,7 +5,7 @@ use rumormill_core::causality::Entry;
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
 use rumormill_core::wire::gossip::{
-    Compact, Form, GcRound, Header, Holders, Inbound, Json, Lists, Name, Note, ReadChunks, Received, RowName,
+    Compact, Form, Header, Holders, Inbound, Json, Lists, Name, Note, ReadChunks, Received, RowName,
 };
 use rumormill_core::wire::{Item, Kind, Message, Scratch};
 use rumormill_core::{Change, Config, Member, Now, Options, Protocol};
@@ -47,16 +47,15 @@ fn contents<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
         Holders::Listed(digits) => format!("{:?}", digits.iter().collect::<Vec<_>>()),
         Holders::Sender | Holders::All => format!("{holders:?}"),
     };
-    let sets = [Some(members(&header.holders)), header.gc_round.map(|gc| members(&gc.reached))];
-    let gc_round = header.gc_round.map(|gc| GcRound { reached: Holders::Sender, ..gc });
+    let holders = members(&header.holders);
     let text = |name: &RowName<'_>| match name {
         RowName::Text(text) => text.chars().collect(),
         RowName::Own(epoch) => format!("own {epoch}"),
         RowName::Rank(rank, epoch) => format!("{rank} {epoch:?}"),
     };
     let relay = received.relay.map(|relay| text(&relay));
-    let header = Header { holders: Holders::Sender, gc_round, ..*header };
-    let mut all = vec![format!("{header:?} {relay:?} {sets:?}")];
+    let header = Header { holders: Holders::Sender, ..*header };
+    let mut all = vec![format!("{header:?} {relay:?} {holders}")];
 
     all.extend(
         received

@@ -93,7 +93,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Like [`Engine::is_ignored_row`], for a row of a digest. The sender of an overtaken message may have dropped the
-    /// row since. Nothing would correct its frontier, and the GC rounds would wait for those dots.
+    /// row since. Nothing would correct its frontier, and the members would never agree.
     #[inline]
     pub(super) fn is_ignored_in_digest<'m, L: Lists<'m>>(
         &self,

@@ -6,7 +6,10 @@ use crate::causality::Entry;
 use crate::gossip::DotRange;
 use crate::id::{NodeIndex, Value, json_len};
 use crate::keyspace::engine as keyspace;
-use crate::replicated::{Accepted, Bound, Change, Expiring, LwwMap, Product, Replica, Store, WriteError};
+use crate::plain::engine::Writer;
+use crate::replicated::{
+    Accepted, Bound, Change, Expiring, LwwMap, Product, Replica, Replicated as _, Store, WriteError,
+};
 use crate::storage::Text;
 use crate::time::Instant;
 use crate::wire::gossip::size::fits_in_message;
@@ -157,7 +160,7 @@ impl<S: Product> Engine<S> {
         Ok(accepted)
     }
 
-    /// Makes a change. On the heap, frees the space of dead entries and retries for as long as the store is full.
+    /// Makes a change. Frees the space of dead entries and retries for as long as the store is full.
     #[inline]
     pub(crate) fn retry_with_eviction<T, E: Copy + Into<WriteError>>(
         &mut self,
@@ -169,7 +172,7 @@ impl<S: Product> Engine<S> {
         // that has a limit.
         loop {
             let error = match change(self) {
-                Err(error) if S::ADJUSTABLE => error,
+                Err(error) if LwwMap::<S>::IS_THERE => error,
                 result => return result,
             };
             let WriteError::Full(bound) = error.into() else { return Err(error) };
@@ -182,14 +185,13 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Frees some of the capacity that is `full`, if dead entries take it. The keyspace evicts them, and the plain map
-    /// gives them more space of their own.
+    /// Frees some of the capacity that is `full`, if dead entries take it. Returns false if none does.
     #[inline]
     pub(crate) fn try_free_capacity(&mut self, full: Bound, attempt: u32, now: Instant) -> bool {
         if self.uses_keyspace() {
             self.evict_from_keyspace(full, attempt, now)
         } else {
-            S::ADJUSTABLE && self.try_grow_kept_space(full)
+            self.try_free_tombstone_space(full, Writer::ThisNode)
         }
     }
 

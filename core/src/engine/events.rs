@@ -98,6 +98,17 @@ impl<S: Storage> Events<S> {
         self.waiting > 0 && self.missed == 0
     }
 
+    /// Whether the event of a change is queued. O(events).
+    pub(crate) fn contains(&self, dot: Dot) -> bool {
+        let mut queued = (0..self.waiting).filter_map(|behind| self.slots.get(self.ring_index(behind)));
+        queued.any(|event| matches!(event, Queued::Applied(applied) if *applied == dot))
+    }
+
+    /// Counts a change that no event can describe.
+    pub(crate) fn count_missed(&mut self) {
+        self.missed += 1;
+    }
+
     pub(crate) fn push(&mut self, event: Queued) {
         // To preserve order, every event after a dropped one is dropped too, until `pop` has reported the gap.
         let has_space = Self::HAS_SLOTS && self.missed == 0 && self.waiting < self.slots.len();

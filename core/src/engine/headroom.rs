@@ -1,18 +1,13 @@
 //! Lets a full store grow for the entries of peers: see [`Options::store_headroom`](crate::Options::store_headroom).
 //!
-//! With the plain map, a node purges no tombstone until it has every entry of every member. Two members that have
-//! filled their stores with different keys would refuse each other's keys, and later each other's tombstones, so that
-//! no deletion could ever free a slot. The capacities therefore limit only a node's own writes.
+//! With the plain map, two members that have filled their stores with different keys would refuse each other's keys,
+//! and differ until enough of those are deleted. The capacities therefore limit only a node's own writes.
 //!
 //! Recovery grows the store too, with either protocol, because a log can have more than the capacities allow.
 
 use super::Engine;
-use super::receive::Reading;
-use crate::causality::{Dot, Entry};
-use crate::gossip::DotRange;
-use crate::replicated::{Accepted, Bound, Headroom, Outcome, Product, Refused, Space, WriteError};
+use crate::replicated::{Bound, Headroom, Product, Space};
 use crate::storage::Limits;
-use crate::wire::gossip::Lists;
 
 /// The store grows until it holds this many full stores, such as those of the sides of a partition.
 const FULL_STORES_MAX: usize = 5;
@@ -25,48 +20,6 @@ fn next_headroom(headroom: usize, capacity: usize, kept: usize, table_max: usize
 }
 
 impl<S: Product> Engine<S> {
-    /// Merges a peer's entry for which a capacity was `full`, if the store can grow, and reports the outcome.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn grow_and_merge<'m, L: Lists<'m>>(
-        &mut self,
-        reading: &mut Reading<'_, 'm, L>,
-        full: Bound,
-        dot: Dot,
-        entry: &Entry<'_>,
-    ) -> Outcome {
-        // The loop ends, because each capacity grows only a few times.
-        let mut outcome = Outcome::Refused(Refused::Full(full));
-        while let Outcome::Refused(Refused::Full(full)) = outcome {
-            let has_grown = self.try_grow_store(full);
-            if !has_grown {
-                break;
-            }
-            outcome = self.replica.merge(dot, entry);
-        }
-
-        let range = DotRange::dot(dot, Some(reading.incoming.from()));
-        self.report_outcome(reading, range, outcome, Some(entry));
-        outcome
-    }
-
-    /// Applies a deletion that this node repeats. Like the peer's entry that has caused it, it may use the headroom.
-    /// Otherwise a full node could never make that peer drop the key.
-    pub(crate) fn apply_repeated_deletion(&mut self, deletion: &Entry<'_>) -> Result<Option<Accepted>, WriteError> {
-        // The loop ends, because each capacity grows only a few times.
-        loop {
-            self.replica.store.map.set_headroom_open(true);
-            let applied = self.replica.apply(deletion);
-            self.replica.store.map.set_headroom_open(false);
-
-            let Err(WriteError::Full(full)) = applied else { return applied };
-            let has_grown = S::ADJUSTABLE && self.try_grow_store(full);
-            if !has_grown {
-                return applied;
-            }
-        }
-    }
-
     /// Adds headroom to the capacity that is `full`. Returns false if it has reached its maximum, or the memory is not
     /// available.
     #[cold]
@@ -94,7 +47,7 @@ impl<S: Product> Engine<S> {
     #[cold]
     pub(crate) fn try_grow_kept_space(&mut self, full: Bound) -> bool {
         let map = &self.replica.store.map;
-        let Some(space) = map.wanted_kept_space(full, Space::for_all_tombstones(&self.limits)) else { return false };
+        let Some(space) = map.wanted_kept_space(full) else { return false };
 
         let mut headroom = map.headroom();
         headroom.keys = headroom.keys.max(space.keys);

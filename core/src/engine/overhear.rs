@@ -5,7 +5,7 @@ use super::Engine;
 use super::merge::seq_after;
 use super::receive::{Reading, Stranger};
 use crate::causality::{Arg, Dot, Entry};
-use crate::replicated::{GcWatermark, Product, is_archive};
+use crate::replicated::{Product, is_archive};
 use crate::time::Now;
 use crate::wire::Item;
 use crate::wire::gossip::{Lists, ReadChunks as _, Received};
@@ -43,8 +43,7 @@ impl<S: Product> Engine<S> {
         if !self.is_outdated_by_entries(&reading) {
             self.record_incarnations(&mut reading);
             self.record_digest(&mut reading);
-            let stamp_us = self.gossip.end_overheard(&reading.incoming, &message.header, &self.replica);
-            self.replica.join_watermark(GcWatermark { stamp_us });
+            self.gossip.end_overheard(&reading.incoming, &message.header, &self.replica);
         }
 
         self.advance_departure(now.at);
@@ -55,7 +54,7 @@ impl<S: Product> Engine<S> {
     /// Merges each entry that directly follows this node's frontier. The sender has chosen gaps and skips by what the
     /// recipient stores, which this node may be missing.
     fn merge_next_entries<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>) {
-        self.set_tombstone_era();
+        self.begin_plain_merge(reading);
         let Some(mut chunks) = reading.message.lists.data() else { return };
 
         while let Some((name, mut seq)) = chunks.chunk() {

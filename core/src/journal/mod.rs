@@ -369,6 +369,11 @@ impl<S: Storage> Journal<S> {
         self.progress.dormancy = 0;
     }
 
+    /// Whether a checkpoint has begun, and its last batch is not written yet.
+    pub(crate) fn is_checkpointing(&self) -> bool {
+        self.progress.checkpointing
+    }
+
     /// Records that a tombstone is being purged while the log still contains it or an older entry of its key. Without
     /// this record, recovery could exceed the key capacity. Returns false if the buffer is full; the caller must then
     /// keep the tombstone for now.

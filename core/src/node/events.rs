@@ -4,6 +4,7 @@ use super::Member;
 use crate::client::Application;
 use crate::engine::Event;
 use crate::gossip::FinalReceivers;
+use crate::plain::engine::Writer;
 use crate::replicated::Bound;
 use crate::time::Now;
 
@@ -11,8 +12,8 @@ use crate::time::Now;
 impl<S: Application> Member<S> {
     /// The next event, if [`Config::events`](crate::Config::events) is on. To keep it, call `Event::to_owned`.
     ///
-    /// An event finds a deleted key through its tombstone. From the first call on, the node therefore purges nothing
-    /// while events are queued, unless the queue has overflowed. **Poll until `None` after each input,** or deleted
+    /// An event finds a deleted key through its tombstone. From the first call on, the node therefore keeps a tombstone
+    /// while its event is queued, unless the queue has overflowed. **Poll until `None` after each input,** or deleted
     /// keys keep their slots. A deletion whose tombstone was purged before the first call is reported as
     /// [`Event::Lagged`].
     pub fn poll_event(&mut self) -> Option<Event<'_>> {
@@ -31,6 +32,18 @@ impl<S: Application> Member<S> {
     #[doc(hidden)]
     pub fn release_deleted_keys(&mut self) {
         self.engine.release_deleted_keys();
+    }
+
+    /// Evicts a tombstone of the plain map, for a driver whose disk is full. Returns false if none can be evicted now.
+    #[doc(hidden)]
+    pub fn evict_tombstone(&mut self) -> bool {
+        self.engine.evict_tombstone(Writer::ThisNode)
+    }
+
+    /// Like [`Member::evict_tombstone`], but keeps this node's own deletions until a peer has them.
+    #[doc(hidden)]
+    pub fn evict_shared_tombstone(&mut self) -> bool {
+        self.engine.evict_tombstone(Writer::Peer)
     }
 
     /// Returns the next table that has rejected data from a client or peer because it was full. Each table is reported

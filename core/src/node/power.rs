@@ -71,7 +71,9 @@ impl<S: Application> Member<S> {
         // An acknowledgement names only dots. It proves nothing if an earlier start may have used the same dots, or if
         // this start has left changes in another row. Equal states are proof in any case.
         let has_unique_dots = replica.continued_seq == 0 && stats.impostors == 0 && stats.sessions_taken == 0;
-        let has_acknowledged = has_unique_dots && self.engine.acknowledged_by(member) >= replica.own_seq();
+        // Nor does it prove a deletion, whose dot arrives as a skip if a member on the way has evicted the tombstone.
+        let proves_changes = has_unique_dots && !replica.has_deleted;
+        let has_acknowledged = proves_changes && self.engine.acknowledged_by(member) >= replica.own_seq();
         let has_committed_changes = has_acknowledged || self.agrees_with(member);
 
         // After a start, staged changes wait for the member's report.

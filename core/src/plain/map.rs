@@ -1,83 +1,16 @@
-//! The map's part of the plain map's rules: purges tombstones by era, recognizes writes that they had deleted, and
-//! changes tentative writes.
+//! The map's part of the plain map's rules: recognizes writes whose tombstones were purged, and changes tentative writes.
 
-use crate::causality::{Causality, Dot, Entry, RowId, Rows};
+use crate::causality::{Causality, Dot, Entry, RowId};
 use crate::replicated::map::slot::Slot;
-use crate::replicated::map::{Decoded, GcWatermark, LwwMap};
+use crate::replicated::map::{Decoded, LwwMap};
 use crate::replicated::{At, Replicated};
 use crate::storage::Storage;
 
-/// What [`LwwMap::purge_up_to`] does with a tombstone.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purge {
-    Now,
-    /// Keeps this tombstone, and continues with the next.
-    Skip,
-    /// Keeps this tombstone and all later ones.
-    Stop,
-}
-
 impl<S: Storage> LwwMap<S> {
-    /// Purges the tombstones of all eras up to `era` and frees their slots, but leaves as many as the map keeps. The
-    /// caller must ensure that no write older than these tombstones arrives afterwards.
-    ///
-    /// `decide` is called with the slot, the dot and the entry of each tombstone. Returns the latest purged timestamp.
-    /// Each purged tombstone costs as much as superseding an entry.
-    pub(crate) fn purge_up_to(
-        &mut self,
-        era: u32,
-        mut decide: impl FnMut(u32, Dot, &Entry<'_>) -> Purge,
-    ) -> GcWatermark {
-        let mut watermark = GcWatermark::default();
-        let mut next = self.tombstones.first;
-
-        while self.surplus_tombstones() > 0
-            && let Some((dot, place)) = self.queued_tombstone(next).filter(|(_, place)| place.era <= era)
-        {
-            let at = next;
-            next = place.after;
-
-            let Some((key, _, stamp_us)) = self.slot(at) else { break };
-            match decide(at, dot, &Self::delete(key, stamp_us)) {
-                Purge::Now => {}
-                Purge::Skip => continue,
-                Purge::Stop => break,
-            }
-
-            watermark = watermark.max(GcWatermark { stamp_us });
-            self.unqueue_tombstone(at);
-            self.free(at);
-        }
-        watermark
-    }
-
-    /// Like [`LwwMap::begin_era`]. If that ends an era, the tombstones that are in the frontier now belong to it, even
-    /// if they were assigned to a later one. Those behind a gap get at least `min_era_behind_gap`.
-    /// O(tombstones of those eras).
-    #[inline]
-    pub(crate) fn advance_era(&mut self, era: u32, min_era_behind_gap: u32, rows: &Rows<S>) {
-        let ended = core::mem::replace(&mut self.era, era);
-        if era > ended {
-            self.close_era(ended, min_era_behind_gap, rows);
-        }
-    }
-
-    fn close_era(&mut self, ended: u32, min_era_behind_gap: u32, rows: &Rows<S>) {
-        let mut next = self.tombstones.last;
-
-        while let Some((dot, place)) = self.queued_tombstone(next).filter(|(_, place)| place.era >= ended) {
-            let at = next;
-            next = place.before;
-
-            let era = if rows.is_beyond_frontier(dot) { place.era.max(min_era_behind_gap) } else { ended };
-            if era > ended {
-                // At the end of the queue, the tombstone delays no other, and the next call finds it again.
-                self.tombstones.take(&mut self.slots, at);
-                self.tombstones.add(&mut self.slots, at, era);
-            } else if let Some(place) = self.slots.get_mut(at as usize).and_then(Slot::place_mut) {
-                place.era = ended;
-            }
-        }
+    /// Whether this is a plain map, and a member has purged a tombstone.
+    #[inline(always)]
+    pub(crate) fn has_purged_plain_tombstones(&self) -> bool {
+        Self::IS_THERE && !self.uses_keyspace() && self.watermark.stamp_us > 0
     }
 
     #[doc(hidden)]
@@ -109,36 +42,23 @@ impl<S: Storage> LwwMap<S> {
         slot.is_none_or(|slot| suggests_purge(slot) && !self.is_superseded(causality, dot, &decoded, slot))
     }
 
-    /// Replaces the values in `(from, to]` that are at or below the GC watermark with tombstones. Called when a peer
-    /// with the same version vector has no entries in that range, which proves that they were deleted.
-    ///
-    /// Calls `deleted` with the dot of each replaced value, which the tombstone keeps. Returns the sequence number
-    /// before the first one, if any. O(log entries) per value.
-    pub(crate) fn infer_deletions(
-        &mut self,
-        causality: &Causality<S>,
-        row: RowId,
-        from: u64,
-        to: u64,
-        mut deleted: impl FnMut(Dot),
-    ) -> Option<u64> {
-        if !Self::IS_THERE || self.watermark.stamp_us == 0 {
-            return None;
-        }
-
-        let mut before_first = None;
-        let mut next = self.seek(row, from);
-        while let Some(At { slot: at, .. }) = next.filter(|at| self.seq(*at) <= to) {
-            next = self.next(At::slot(at));
-            let Some(slot) = self.slots.get(at as usize) else { break };
+    /// The slot and the dot of the first value in `(after, last]` that is at or below the GC watermark.
+    pub(crate) fn next_value_below_watermark(&self, row: RowId, after: u64, last: u64) -> Option<(u32, Dot)> {
+        let mut next = self.seek(row, after);
+        while let Some(At { slot: at, .. }) = next.filter(|at| self.seq(*at) <= last) {
+            let slot = self.slots.get(at as usize)?;
             if !slot.is_tombstone() && slot.stamp_us <= self.watermark.stamp_us {
-                before_first = before_first.or(slot.link.seq.checked_sub(1));
-                deleted(Dot { row, seq: slot.link.seq });
-                self.take_value(causality, at);
-                self.queue_tombstone(at);
+                return Some((at, Dot { row, seq: slot.link.seq }));
             }
+            next = self.next(At::slot(at));
         }
-        before_first
+        None
+    }
+
+    /// Replaces a value with a tombstone that has the same dot and timestamp.
+    pub(crate) fn bury_value(&mut self, causality: &Causality<S>, at: u32) {
+        self.take_value(causality, at);
+        self.queue_tombstone(at);
     }
 
     /// Assigns a later timestamp to an entry that no peer has seen.

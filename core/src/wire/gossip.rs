@@ -19,7 +19,7 @@ use crate::id::Value;
 use crate::output::Sink;
 
 pub(crate) use crate::header::{Ack, Control, Digits, LevelHeader, Probe, Refuses, Want};
-pub use crate::header::{GcRound, Header, Holders, ProbeKind};
+pub use crate::header::{Header, Holders, ProbeKind};
 pub use compact::Compact;
 pub use form::{Form, Json, Name, RowName};
 pub use note::Note;
@@ -46,7 +46,6 @@ const AGREE: &str = ", \"agree\": \"";
 const ALL: &str = ":all";
 const REFUSES: &str = ", \"refuses\": ";
 const FLOOR: &str = ", \"floor\": ";
-const CUT: &str = ", \"cut\": \"";
 const RANKS: &str = ", \"ranks\": true";
 const LIVES: &str = ", \"lives\": {";
 const DIGEST: &str = ", \"digest\": {";
@@ -124,7 +123,7 @@ impl Header<'_> {
             out.unsigned(refuses);
         }
 
-        self.encode_gc(out, until);
+        self.encode_floor(out, until);
         if self.reads_ranks && !self.ranked && out.written() + RANKS.len() <= until {
             out.str(RANKS);
         }
@@ -142,23 +141,11 @@ impl Header<'_> {
         out.raw(b"]");
     }
 
-    /// Writes the tombstone GC fields, each only if it ends before byte `until` of the message.
-    fn encode_gc<W: Sink>(&self, out: &mut Out<'_, W>, until: usize) {
+    /// Writes the GC watermark. The plain map omits it unless it ends before byte `until` of the message.
+    fn encode_floor<W: Sink>(&self, out: &mut Out<'_, W>, until: usize) {
         if self.floor_us > 0 && (self.level.is_some() || out.written() + size::FLOOR_FIELD <= until) {
             out.str(FLOOR);
             out.unsigned(self.floor_us);
-        }
-
-        let Some(GcRound { round, reached }) = &self.gc_round else { return };
-        let digits = if let Holders::Listed(digits) = reached { Some(digits) } else { None };
-        if out.written() + size::CUT_FIELD + digits.map_or(0, Digits::count) <= until {
-            out.str(CUT);
-            out.unsigned((*round).into());
-            if let Some(digits) = digits {
-                out.raw(b":");
-                digits.iter().for_each(|digit| out.hex_digit(digit));
-            }
-            out.raw(b"\"");
         }
     }
 

@@ -74,7 +74,6 @@ names! {
         Ranks = "ranks",
         Refuses = "refuses",
         GcWatermark = "floor",
-        Cut = "cut",
         Digest = "digest",
         Old = "old",
         Turn = "turn",

@@ -27,18 +27,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0x63518a68f7758298,
-    0x375bcfeafb7ded55,
-    0xbde3aea83e11e7a3,
-    0xbe4767aa24bb04b0,
-    0xbfaf405402472230,
-    0x0d7c0888bbdf94ef,
-    0xf8e6f5aa8e52c50b,
-    0x234c740ec521f216,
-    0x4ef60563d112bffc,
-    0xa972861d9e5d3a35,
-    0x8ab4a1a7e22b480c,
-    0xbfd30c4fb0a49c2c,
+    0x36caa23ca7a01bd2,
+    0x3068941692732b61,
+    0x9e4f07f87b62c78a,
+    0x1180732ddce16a26,
+    0x45cf617dc6be050a,
+    0xba6e9ba7f59cbae8,
+    0x8a9a2f9b96a8bea0,
+    0x3702916964eec5e4,
+    0x559e6ef96cf20ddd,
+    0x00efeb4158772e9d,
+    0x64fb92fad302fcb0,
+    0xdc9d49a9583a2b94,
 ];
 
 /// FNV-1a.

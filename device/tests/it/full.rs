@@ -245,7 +245,7 @@ fn measure_free_bytes(fleet: &mut Fleet<Wide>, at: usize) -> usize {
 }
 
 #[test]
-fn a_full_flash_rejects_new_keys_at_the_margin_and_then_overwrites_and_deletions() {
+fn a_full_flash_rejects_new_keys_at_the_margin_and_then_overwrites_but_no_deletion() {
     /// One change, and what the estimate of a copy rounds up.
     const ROUNDING: usize = 64;
     let mut fleet = fleet::<Wide>();
@@ -269,14 +269,36 @@ fn a_full_flash_rejects_new_keys_at_the_margin_and_then_overwrites_and_deletions
     assert!(overwritten > 0 && free.abs_diff(BUFFER / 3) < ROUNDING, "{free}");
     update(&mut fleet, 0, Change::Add(1)).unwrap();
 
-    // These tombstones are longer than their values, and stay while the peers are down.
-    let deleted = fill(&mut fleet, 0, |turn| Change::Delete { key: int(keys - 1 - 2 * turn) });
-    assert!(!fleet.device(0).has_failed());
-    let free = measure_free_bytes(&mut fleet, 0);
-    assert!(deleted > 0 && free < 32 + ROUNDING, "{free}");
+    // These tombstones are longer than their values, and are evicted although the peers are down.
+    for key in (0..keys).rev() {
+        update(&mut fleet, 0, Change::Delete { key: int(key) }).unwrap();
+    }
+    assert!(fleet.device(0).member().store().map.tombstones() < keys);
+    assert!(fleet.device(0).free_flash_bytes() > 0);
+    assert_eq!(update(&mut fleet, 0, write(keys, 0)), Ok(()), "an eviction should free space");
 
     restart(&mut fleet);
     assert_eq!(update(&mut fleet, 0, write(0, 0)), Ok(()), "the purge should free space");
+}
+
+#[test]
+fn tombstones_do_not_fill_a_small_area_while_a_board_is_down() {
+    /// Fewer than the table holds.
+    const DELETIONS: usize = 200;
+    let mut fleet = fleet::<Wide>();
+    fleet.radio.crash(BOARDS - 1);
+
+    for key in 0..DELETIONS {
+        update(&mut fleet, 0, write_text(key, 0)).unwrap();
+        update(&mut fleet, 0, Change::Delete { key: text(key) }).unwrap();
+        fleet.radio.run_for_ms(200);
+    }
+
+    for at in 0..BOARDS - 1 {
+        let device = fleet.device(at);
+        assert!(device.member().store().map.tombstones() < DELETIONS, "the flash should be the limit");
+        assert!(device.free_flash_bytes() > 0, "board {at}");
+    }
 }
 
 #[test]

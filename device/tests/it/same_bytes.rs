@@ -77,5 +77,5 @@ fn a_history_with_faults_a_full_flash_and_an_enlargement_writes_the_same_bytes()
     }
 
     assert!(rejected > 0);
-    assert_eq!(format!("{hash:016x}"), "58be4fee4584fb3c");
+    assert_eq!(format!("{hash:016x}"), "a7b8c7a50c8b342c");
 }

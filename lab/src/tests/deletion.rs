@@ -43,21 +43,19 @@ fn findings(schedule: &str, keys: usize, protocol: Protocol, strategy: Strategy)
 }
 
 #[test]
-fn down_member_fills_the_store_only_beyond_the_space_of_tombstones_in_the_plain_map() {
+fn down_member_does_not_fill_the_store() {
     for strategy in Strategy::ALL {
-        assert_eq!(findings(MEMBER_DOWN, 128, Protocol::PlainMap, strategy), "", "{strategy:?}");
-
-        let plain = findings(MEMBER_DOWN, 48, Protocol::PlainMap, strategy);
-        assert!(plain.contains("capacity: A full store rejected"), "{strategy:?}: {plain}");
-        assert_eq!(findings(MEMBER_DOWN, 48, Protocol::Keyspace, strategy), "", "{strategy:?}");
+        for protocol in [Protocol::PlainMap, Protocol::Keyspace] {
+            assert_eq!(findings(MEMBER_DOWN, 48, protocol, strategy), "", "{protocol:?}, {strategy:?}");
+        }
     }
 }
 
 #[test]
-fn old_disk_loses_changes_only_in_the_plain_map() {
+fn old_disk_reuses_dots_only_in_the_plain_map() {
     for strategy in Strategy::ALL {
         let plain = findings(OLD_DISK, 1_024, Protocol::PlainMap, strategy);
-        assert!(plain.contains("lww: The latest write did not win"), "{strategy:?}: {plain}");
+        assert!(plain.contains("protocol: n2 reused a number"), "{strategy:?}: {plain}");
         assert_eq!(findings(OLD_DISK, 1_024, Protocol::Keyspace, strategy), "", "{strategy:?}");
     }
 }

@@ -23,8 +23,7 @@ fn is_documented_limit(live_keys: usize, protocol: &str, seconds: u32) -> bool {
 
 #[test]
 #[ignore = "slow; the gate runs it"]
-fn full_stores_are_a_documented_limit_only_with_deleted_keys() {
-    assert!(is_documented_limit(2, PLAIN_MAP, 60));
+fn stores_that_are_full_of_live_keys_are_no_documented_limit() {
     assert!(!is_documented_limit(100, PLAIN_MAP, 12), "no key is deleted");
     assert!(!is_documented_limit(12, KEYSPACE, 12), "the live keys do not fit");
 }

@@ -76,7 +76,7 @@ class FleetMember(Program):
         super().__init__(name, [programs / "checks/board", name, peers, *flash])
 
     def do(self, **body: str | int) -> None:
-        """Waits for space, because a deleted key frees its flash only when the fleet has purged the tombstone."""
+        """Waits for space, because a board of 0.2 frees the flash of a deleted key only when the fleet purges it."""
         end = time.monotonic() + PATIENCE_S
         while reply := self.ask(body):
             if not reply.get("error", "").startswith("flash full") or time.monotonic() > end:

@@ -123,7 +123,7 @@ impl<S: Product> Engine<S> {
             |peer| eligible == Eligible::AllPeers || stays(peer),
             |peer| match keyspace.as_mut() {
                 Some(keyspace) => keyspace.hand_over_keyspace_deletions(*peer, incarnation, now),
-                None => true,
+                None => !self.plain.has_unshared_deletion,
             },
         )
     }

@@ -14,8 +14,8 @@ pub(crate) fn kept_space<S: Storage>(options: &Options) -> Option<Space> {
 }
 
 impl<S: Product> Engine<S> {
-    /// Called whenever the driver uses the compact format, which shows that the members may include boards. A board has
-    /// no space beyond its capacities, so further tombstones would fill its slots, and it would never converge again.
+    /// Called whenever the driver uses the compact format, which shows that the members may include boards. A board
+    /// cannot keep this node's tombstones, and would fetch them over its radio in every repair and after each reset.
     ///
     /// This must not wait for a message of a board. After a start, the boards may sleep for long, or be out of range.
     #[inline(always)]
@@ -26,7 +26,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Gives the purges that wait for a batch a deadline, if the node keeps tombstones. After a crash, the tombstones
-    /// of unsaved purges would exceed the kept space, and take the place of new keys until all members are up.
+    /// of unsaved purges would exceed the kept space.
     #[inline(always)]
     pub(crate) fn save_purges_soon(&mut self, now: Instant) {
         if let Some(journal) = self.journal.as_deref_mut()

@@ -7,18 +7,39 @@
 //! |---|---|---|
 //! | the entry's dot was applied, and its key is gone | the sender has missed the deletion | `delete_again` |
 //! | a delayed message carries an entry of an ended epoch | the entry may have been deleted everywhere | `drop_late` |
-//! | a peer with the same version vector skips a stored value | this node has missed the deletion | `infer_deletions` |
+//! | a peer with the same version vector skips a stored value | this node has missed the deletion | `remove_skipped_values` |
+//! | any peer skips a stored value | the value is deleted or replaced, so a full node drops it | `remove_skipped_values` |
 
-use crate::causality::{Dot, Entry, RowId};
+use super::Writer;
+use crate::causality::{Dot, Entry, Range};
 use crate::engine::events::Queued;
 use crate::engine::receive::Reading;
 use crate::engine::{Engine, NO_SOURCE_PEER};
 use crate::gossip::{DotRange, Rule};
 use crate::rare::{Rare, reached};
-use crate::replicated::{LwwMap, Outcome, Product, Refused, Replica, Replicated as _};
+use crate::replicated::{
+    Accepted, Bound, GcWatermark, LwwMap, Outcome, Product, Refused, Replica, Replicated as _, WriteError,
+};
 use crate::wire::gossip::Lists;
 
 impl<S: Product> Engine<S> {
+    /// Called for every message, before its entries are merged.
+    ///
+    /// The sender's watermark is adopted first, because its skips may stand for evicted tombstones. A node that had such
+    /// a skip without the watermark would accept the deleted value from an old copy.
+    #[inline(always)]
+    pub(crate) fn begin_plain_merge<'m, L: Lists<'m>>(&mut self, reading: &Reading<'_, 'm, L>) {
+        let stamp_us = reading.message.header.floor_us;
+        if !LwwMap::<S>::IS_THERE || self.uses_keyspace() {
+            return;
+        }
+
+        if stamp_us > self.replica.watermark().stamp_us && self.gossip.follows(Rule::FloorsJoin) {
+            self.replica.join_watermark(GcWatermark { stamp_us });
+        }
+        self.plain.is_full = self.plain.is_full && self.gossip.refuses_entries(&reading.incoming);
+    }
+
     /// [`Engine::merge`] with the plain map: merges a peer's entry, unless the entry has already been deleted.
     #[cfg_attr(feature = "fast", inline(always))]
     #[cfg_attr(not(feature = "fast"), inline)]
@@ -43,8 +64,8 @@ impl<S: Product> Engine<S> {
         let only_moves = is_key_on_heap && self.only_moves_to_archive(reading, entry);
         let outcome = match self.replica.merge(dot, entry) {
             Outcome::News if only_moves => Outcome::Covered,
-            Outcome::Refused(Refused::Full(full)) if is_key_on_heap => {
-                return self.grow_and_merge(reading, full, dot, entry);
+            Outcome::Refused(Refused::Full(full)) if LwwMap::<S>::IS_THERE && LwwMap::<S>::owns(entry.tag) => {
+                return self.make_space_and_merge(reading, full, dot, entry);
             }
             Outcome::TooFarAhead { news: false } if LwwMap::<S>::is_deletion(entry) && self.may_keep_gap(reading) => {
                 self.replica.merge_unmarked(dot, entry).unwrap_or_else(Outcome::Refused)
@@ -58,6 +79,71 @@ impl<S: Product> Engine<S> {
         let range = DotRange::dot(dot, Some(reading.incoming.from()));
         self.report_outcome(reading, range, outcome, Some(entry));
         outcome
+    }
+
+    /// Merges a peer's entry for which a capacity was `full`, if there is a way to make space, and reports the outcome.
+    #[cold]
+    #[inline(never)]
+    fn make_space_and_merge<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &mut Reading<'_, 'm, L>,
+        full: Bound,
+        dot: Dot,
+        entry: &Entry<'_>,
+    ) -> Outcome {
+        // The loop ends, because each turn evicts a tombstone, or grows a capacity that has a limit.
+        let mut outcome = Outcome::Refused(Refused::Full(full));
+        while let Outcome::Refused(Refused::Full(full)) = outcome
+            && self.try_make_space_for_peer(full)
+        {
+            outcome = self.replica.merge(dot, entry);
+        }
+
+        if outcome == Outcome::Forgotten {
+            // The evictions have raised the watermark above the entry.
+            return self.delete_again(reading, dot, entry);
+        }
+        if let Outcome::Refused(Refused::Full(_)) = outcome {
+            if self.try_evict_on_arrival(dot, entry) {
+                outcome = self.replica.cover(dot);
+            } else if self.replica.store.map.room() > 0 && self.replica.store.map.tombstones() > 0 {
+                // The tombstones wait for the disk, the program or a peer, so the table is not reported as full.
+                self.stats.refused_full += 1;
+                reading.incoming.refuse();
+                return outcome;
+            } else {
+                self.plain.is_full = true;
+            }
+        }
+
+        let range = DotRange::dot(dot, Some(reading.incoming.from()));
+        self.report_outcome(reading, range, outcome, Some(entry));
+        outcome
+    }
+
+    /// The store grows for live keys beyond its capacities. Other tombstones go only once it cannot.
+    fn try_make_space_for_peer(&mut self, full: Bound) -> bool {
+        if self.try_free_tombstone_space(full, Writer::Peer) {
+            return true;
+        }
+        S::ADJUSTABLE && (self.try_grow_store(full) || self.evict_tombstone(Writer::Peer))
+    }
+
+    /// Applies a deletion that this node repeats. Like the peer's entry that has caused it, it may use the headroom.
+    /// Otherwise a full node could never make that peer drop the key.
+    fn apply_repeated_deletion(&mut self, deletion: &Entry<'_>) -> Result<Option<Accepted>, WriteError> {
+        // The loop ends like that of `make_space_and_merge`.
+        loop {
+            self.replica.store.map.set_headroom_open(true);
+            let applied = self.replica.apply(deletion);
+            self.replica.store.map.set_headroom_open(false);
+
+            let Err(WriteError::Full(full @ (Bound::Keys(_) | Bound::StoreText(_)))) = applied else { return applied };
+            let has_space = self.try_make_space_for_peer(full);
+            if !has_space {
+                return applied;
+            }
+        }
     }
 
     /// Whether a gap may never close, so that a deletion must not wait for that. A sender with the same version vector
@@ -124,37 +210,33 @@ impl<S: Product> Engine<S> {
         Outcome::Forgotten
     }
 
-    /// Whether the skips of a message prove deletions: see [`Engine::infer_deletions`].
-    #[inline(always)]
-    pub(crate) fn may_infer_deletions<'m, L: Lists<'m>>(&self, reading: &Reading<'_, 'm, L>) -> bool {
-        reading.same_vector
-            && self.journal.is_some()
-            && !self.uses_keyspace()
-            && self.gossip.follows(Rule::DeletedAgain)
-    }
-
-    /// Deletes values that a peer knows to be deleted: see [`LwwMap::infer_deletions`]. Only needed with a disk, which
-    /// can restore such values. Without a disk, the peer may instead be missing a newer write that was lost with its
-    /// author.
+    /// Removes the values that a peer has skipped, as far as the peer may have purged their tombstones.
     ///
-    /// The range is marked as unsaved, because the log still has the values and the tombstones may be purged
-    /// immediately.
-    pub(crate) fn infer_deletions<'m, L: Lists<'m>>(
-        &mut self,
-        reading: &Reading<'_, 'm, L>,
-        row: RowId,
-        from: u64,
-        to: u64,
-    ) {
-        let notify = |dot| {
-            if self.config.events {
-                self.events.push(Queued::Applied(dot));
-            }
-        };
+    /// If the peer has the same version vector, they were deleted. The peer cannot always delete them again: it may be
+    /// leaving, or have no slot for a tombstone.
+    ///
+    /// A full node cannot reach the peer's vector, so it may be missing a write that has replaced the value. It drops the
+    /// value without a tombstone, which would beat such a write if the timestamps are equal.
+    #[inline(always)]
+    pub(crate) fn remove_skipped_values<'m, L: Lists<'m>>(&mut self, reading: &Reading<'_, 'm, L>, skip: Range) {
+        let applies = self.replica.store.map.has_purged_plain_tombstones() && self.gossip.follows(Rule::DeletedAgain);
+        if !applies || !(reading.same_vector || self.plain.is_full) {
+            return;
+        }
 
-        let deleted_from = self.replica.store.map.infer_deletions(&self.replica.causality, row, from, to, notify);
-        if let Some(from) = deleted_from {
-            self.mark_unsaved(DotRange { row, from, to, source: None }, reading.now.at);
+        let Range { row, mut after, last } = skip;
+        while let Some((at, dot)) = self.replica.store.map.next_value_below_watermark(row, after, last) {
+            after = dot.seq;
+            if reading.same_vector {
+                self.replica.store.map.bury_value(&self.replica.causality, at);
+                // The log still has the value.
+                self.mark_unsaved(DotRange::dot(dot, NO_SOURCE_PEER), reading.now.at);
+                if self.config.events {
+                    self.events.push(Queued::Applied(dot));
+                }
+            } else if self.try_purge(at) && self.config.events {
+                self.events.count_missed();
+            }
         }
     }
 }

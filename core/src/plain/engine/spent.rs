@@ -2,8 +2,8 @@
 //!
 //! A part may be deleted only once nobody can add to it, because an addition would outlive the deletion and bring back
 //! the whole count. Its writer knows that at once, because it never continues a part that has an offset. The last
-//! addition of an ended epoch, however, may be on any member. Such a part waits until the members have confirmed the
-//! current view: this node then has all that they had from the epochs before it.
+//! addition of an ended epoch, however, may be on any member. Such a part waits until all members agree: this node
+//! then has all that they had from the ended epochs.
 
 use crate::engine::Engine;
 use crate::engine::named::EntryCopy;
@@ -31,7 +31,7 @@ impl<S: Product> Engine<S> {
         if !self.replica.store.map.has_offsets() {
             return Remains::Nothing;
         }
-        let is_view_confirmed = self.is_view_confirmed();
+        let has_converged = self.gossip.has_converged(self.replica.sum().short());
 
         let mut remains = Remains::Nothing;
         let mut deleted = 0;
@@ -39,7 +39,7 @@ impl<S: Product> Engine<S> {
             let Some(offset) = self.obsolete_offset(at) else { continue };
             let map = &self.replica.store.map;
             let part = map.counterpart(at);
-            if !is_view_confirmed && !part.is_some_and(|part| self.is_in_own_row(part)) {
+            if !has_converged && !part.is_some_and(|part| self.is_in_own_row(part)) {
                 remains = Remains::Waiting;
                 continue;
             }
@@ -57,12 +57,6 @@ impl<S: Product> Engine<S> {
 
         // A staged deletion can be rolled back.
         if deleted > 0 && self.replica.is_staging() { Remains::Waiting } else { remains }
-    }
-
-    /// Whether this node has everything that the members had when the current view began.
-    fn is_view_confirmed(&mut self) -> bool {
-        self.set_tombstone_era();
-        self.gossip.confirmed_era(self.replica.sum().short()) >= self.gossip.first_era_of_view()
     }
 
     /// The offset in a slot, if this node is responsible for it, and its part has no later addition.

@@ -25,7 +25,7 @@ pub(crate) enum Stored<H> {
 pub(crate) struct Place {
     pub(crate) before: u32,
     pub(crate) after: u32,
-    /// For a tombstone, the era in which it was stored. See `LwwMap::purge_up_to`.
+    /// For a tombstone, the keyspace's era in which it was stored.
     pub(crate) era: u32,
 }
 

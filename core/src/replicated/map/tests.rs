@@ -1,5 +1,4 @@
 use super::*;
-use crate::plain::map::Purge;
 use crate::replicated::{Replica, Space};
 use crate::storage::{Heap, Small, Tiny};
 use core::fmt::Write as _;
@@ -21,39 +20,38 @@ fn key(number: u32) -> String {
     key
 }
 
+/// Removes the `count` oldest tombstones.
+fn purge<S: crate::replicated::Product>(replica: &mut Replica<S>, count: usize) {
+    for _ in 0..count {
+        let (at, _) = replica.store.map.oldest_tombstone().unwrap();
+        replica.store.map.remove(&replica.causality, at);
+    }
+}
+
 /// Runs writes, deletions and purges, and compares the map with a model.
 fn run<S: crate::replicated::Product>(limits: &Limits, steps: &[(u8, u32)]) -> Result<(), TestCaseError> {
     let mut replica = replica::<S>(limits);
-    // The value of a key, or the era in which it was deleted.
-    let mut model: BTreeMap<u32, Result<i64, u32>> = BTreeMap::new();
-    let mut era = 1;
+    // The value of a key, or the step in which it was deleted.
+    let mut model: BTreeMap<u32, Result<i64, usize>> = BTreeMap::new();
 
     for (step, (what, number)) in steps.iter().enumerate() {
         let text = key(*number);
         let value = step as i64;
         let full = model.len() == limits.keys && !model.contains_key(number);
 
-        // A step writes, deletes, starts an era, or purges the tombstones up to one.
+        // A step writes, deletes, or purges some of the oldest tombstones.
         let done = match what {
             0..5 => replica.write(Value::Text(&text), Value::Int(value)).map(|_| model.insert(*number, Ok(value))),
-            5..8 => replica.delete(Value::Text(&text)).map(|_| model.insert(*number, Err(era))),
-            8 => {
-                era += 1;
-                replica.store.map.begin_era(era);
-                continue;
-            }
+            5..8 => replica.delete(Value::Text(&text)).map(|_| model.insert(*number, Err(step))),
             _ => {
                 let before = replica.sum();
-                let up_to = number % (era + 1);
-                let mut freed = 0;
-                replica.store.map.purge_up_to(up_to, |_, _, _| {
-                    freed += 1;
-                    Purge::Now
-                });
+                let mut deleted_in: Vec<usize> = model.values().filter_map(|held| held.err()).collect();
+                deleted_in.sort_unstable();
+                deleted_in.truncate(*number as usize % 4);
 
-                let known = model.len();
-                model.retain(|_, held| held.is_ok() || *held > Err(up_to));
-                prop_assert_eq!((freed, replica.sum()), (known - model.len(), before));
+                purge(&mut replica, deleted_in.len());
+                model.retain(|_, held| held.err().is_none_or(|step| !deleted_in.contains(&step)));
+                prop_assert_eq!(replica.sum(), before);
                 continue;
             }
         };
@@ -68,7 +66,7 @@ fn run<S: crate::replicated::Product>(limits: &Limits, steps: &[(u8, u32)]) -> R
         held.sort_unstable_by(|one, other| one.0.cmp(&other.0));
         prop_assert_eq!(shown, held);
 
-        prop_assert_eq!(map.room(), limits.keys - model.len());
+        prop_assert_eq!(map.room(), limits.keys - map.len());
         prop_assert_eq!(map.len() + map.tombstones(), model.len());
         for number in 0..24 {
             let value = model.get(&number).and_then(|held| held.ok()).map(Value::Int);
@@ -94,17 +92,16 @@ fn purging_tombstones_frees_slots_indefinitely() {
         replica.write(Value::Text(&text), Value::Text(&text)).unwrap();
         if let Some(old) = number.checked_sub(100) {
             replica.delete(Value::Text(&key(old))).unwrap();
-            replica.store.map.begin_era(number);
-            replica.store.map.purge_up_to(old, |_, _, _| Purge::Now);
+            purge(&mut replica, 1);
         }
     }
-    assert_eq!((replica.store.map.len(), replica.store.map.tombstones()), (100, 99));
+    assert_eq!((replica.store.map.len(), replica.store.map.tombstones()), (100, 0));
 }
 
 #[test]
 fn an_old_tombstone_is_queued_although_the_oldest_kept_one_has_been_purged() {
     let mut replica = replica::<Heap>(&Limits { keys: 16, ..Small::LIMITS });
-    replica.store.map.keep_tombstones(Space { keys: 2, text_bytes: 0 });
+    replica.store.map.keep_tombstones(Space { keys: 2, text_bytes: 0 }, Space { keys: 2, text_bytes: 0 });
     let deletion = |stamp_us: u64| LwwMap::<Heap>::delete(Value::Int(stamp_us as i64), stamp_us);
 
     // The last deletion passes the two that are kept, so the map remembers the older of those.
@@ -116,8 +113,6 @@ fn an_old_tombstone_is_queued_although_the_oldest_kept_one_has_been_purged() {
     }
     replica.apply(&deletion(4)).unwrap();
 
-    let map = &mut replica.store.map;
-    map.stop_keeping_tombstones();
-    map.purge_up_to(1, |_, _, _| Purge::Now);
-    assert_eq!(map.tombstones(), 0);
+    purge(&mut replica, 2);
+    assert_eq!(replica.store.map.oldest_tombstone(), None);
 }

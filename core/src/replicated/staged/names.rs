@@ -140,7 +140,7 @@ impl<S: Storage> Staged<S> {
 impl<S: Product> Replica<S> {
     /// The latest staged change of a key. O(log keys) for a key of a counter or set on the heap, otherwise O(bytes
     /// staged).
-    fn latest_staged(&self, key: Value<'_>) -> Option<KeyChange<'_>> {
+    pub(crate) fn latest_staged(&self, key: Value<'_>) -> Option<KeyChange<'_>> {
         let staged = self.stage().filter(|staged| staged.waiting > 0)?;
         if let Some(names) = staged.names.as_deref()
             && ReservedKey::of(key).is_some_and(|key| key != ReservedKey::Unknown)

@@ -35,6 +35,7 @@ mod flag {
     pub(super) const REFUSES: u32 = 1 << 9;
     pub(super) const NO_ROW: u32 = 1 << 10;
     pub(super) const FLOOR: u32 = 1 << 11;
+    /// The GC round of versions up to 0.2, and its members. Both are only skipped.
     pub(super) const CUT: u32 = 1 << 12;
     pub(super) const REACHED: u32 = 1 << 14;
     pub(super) const LEVEL: u32 = 1 << 15;
@@ -156,7 +157,7 @@ impl Form for Compact {
 
         // Drop optional fields, in this order, until the header fits.
         let optional_floor = if header.level.is_some() { 0 } else { flag::FLOOR };
-        for optional in [flag::CUT | flag::REACHED, optional_floor, flag::LISTED] {
+        for optional in [optional_floor, flag::LISTED] {
             let header_len = || length(|out: &mut Out<'_, Count>| write_fields(out, header, relay, flags));
             if flags & optional != 0 && out.written() + header_len() > until {
                 flags &= !optional;
@@ -251,7 +252,6 @@ impl Form for Compact {
 fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
     let listed = |holders: &Holders<'_>| matches!(holders, Holders::Listed(_));
     let control = header.control.unwrap_or_default();
-    let gc = header.gc_round.as_ref();
 
     let conditions = [
         (flag::FULL, !header.ranked),
@@ -267,8 +267,6 @@ fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
         (flag::NO_ROW, header.refuses == Refuses::Row),
         (flag::FLOOR, header.floor_us > 0),
         (flag::LEVEL, header.level.is_some()),
-        (flag::CUT, gc.is_some()),
-        (flag::REACHED, gc.is_some_and(|gc| listed(&gc.reached))),
     ];
     conditions.iter().fold(0, |flags, (flag, is_set)| flags | if *is_set { *flag } else { 0 })
 }
@@ -327,14 +325,6 @@ fn write_fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Optio
 
     if has(flag::FLOOR) {
         varint(out, header.floor_us);
-    }
-    if has(flag::CUT)
-        && let Some(gc) = &header.gc_round
-    {
-        varint(out, gc.round.into());
-        if let Holders::Listed(reached) = &gc.reached {
-            write_digits(out, reached);
-        }
     }
 }
 

@@ -6,9 +6,7 @@ use super::super::iter::{Items, Pairs};
 use super::super::json::{Str, Token};
 use super::super::message::Message;
 use super::super::names::{Key, Kind};
-use super::{
-    Ack, Control, Digits, GcRound, Header, Holders, LevelHeader, OF_VIEW, Probe, ProbeKind, Refuses, RowName, Want,
-};
+use super::{Ack, Control, Digits, Header, Holders, LevelHeader, OF_VIEW, Probe, ProbeKind, Refuses, RowName, Want};
 use crate::causality::Sum;
 use crate::storage::INCARNATION_MAX;
 
@@ -219,7 +217,6 @@ impl<'a> Received<'a, Line<'a>> {
                 holders,
                 refuses: parse_refuses(message.get(Key::Refuses)),
                 floor_us: message.get(Key::GcWatermark).and_then(as_u64).unwrap_or(0),
-                gc_round: message.get(Key::Cut).and_then(parse_gc_round),
                 full: flag(Key::Full),
                 want: parse_want(message.get(Key::Want)),
                 number: message.msg_id,
@@ -359,25 +356,6 @@ fn parse_sum(token: Token<'_>) -> Option<Sum> {
         u64::from_str_radix(digits, 16).ok()
     };
     Some(Sum { vector: hex(vector)?, state: hex(state)? })
-}
-
-/// Parses `round[:members]`.
-fn parse_gc_round(token: Token<'_>) -> Option<GcRound<'_>> {
-    let text = core::str::from_utf8(as_text(token)?.raw()).ok()?;
-    let (round, reached) = match split_at_byte(text, b':') {
-        Some((round, digits)) => (round, Holders::Listed(Digits::Text(digits))),
-        None => (text, Holders::Sender),
-    };
-
-    // Parsed as `u64`, so that devices do not link a second parser.
-    let round = round.parse::<u64>().ok()?.try_into().ok()?;
-    Some(GcRound { round, reached })
-}
-
-/// Replaces `str::split_once`, which can add a panic site to the firmware.
-fn split_at_byte(text: &str, separator: u8) -> Option<(&str, &str)> {
-    let at = text.bytes().position(|byte| byte == separator)?;
-    Some((text.get(..at)?, text.get(at + 1..)?))
 }
 
 /// Parses `view[:members]`, where `view` is 16 hexadecimal digits.

@@ -5,7 +5,7 @@
 use super::super::encode::{Count, DEST, Out, SRC, length};
 use super::super::names::{Key, Kind};
 use super::{
-    AGREE, ALL, AND, CUT, DATA, DIGEST, ECHOED, END, FLOOR, FLUSH, FULL, INC, LIVES, MSG_ID, OLD, ORD, REFUSES, RELAY,
+    AGREE, ALL, AND, DATA, DIGEST, ECHOED, END, FLOOR, FLUSH, FULL, INC, LIVES, MSG_ID, OLD, ORD, REFUSES, RELAY,
     STABLE, SUM, TURN, TYPE, TYPE_END, WANT,
 };
 use crate::causality::{Arg, Entry};
@@ -41,8 +41,6 @@ const HEADER: usize = INC.len()
 const CLOSING: usize = WANT.len() + DELIMITER + MSG_ID.len() + LONG + END.len();
 /// The longest `floor`.
 pub(super) const FLOOR_FIELD: usize = FLOOR.len() + LONG;
-/// The longest `cut`, without its members. It has spare bytes for an epoch.
-pub(super) const CUT_FIELD: usize = CUT.len() + SHORT + DELIMITER + INCARNATION + 2 * DELIMITER;
 /// An empty digest.
 const EMPTY_DIGEST: usize = DIGEST.len() + DELIMITER;
 /// The beginning of a message, without the two ids.

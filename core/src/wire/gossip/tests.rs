@@ -36,7 +36,6 @@ struct Owned {
     agree: Option<(u64, Option<Option<Vec<u64>>>)>,
     refuses: Refuses,
     floor_us: u64,
-    cut: Option<(u32, Option<Vec<u64>>)>,
     full: bool,
     want: Want,
     number: Option<i64>,
@@ -52,14 +51,9 @@ impl Owned {
             Some((_, Some(None))) => Holders::All,
             Some((_, Some(Some(words)))) => Holders::Listed(Digits::Bits { words, count: 16 * words.len() - 4 }),
         };
-        let gc_round = self.cut.as_ref().map(|(round, words)| {
-            let digits = |words| Holders::Listed(Digits::Bits { words, count: 8 });
-            GcRound { round: *round, reached: words.as_ref().map_or(Holders::Sender, |words| digits(words)) }
-        });
 
         Header {
             floor_us: self.floor_us,
-            gc_round,
             ranked: false,
             reads_ranks: false,
             level: self.level,
@@ -173,8 +167,7 @@ fn messages() -> impl Strategy<Value = Owned> {
     let refuses = prop::sample::select(&[Refuses::Nothing, Refuses::Something, Refuses::Row]);
     let state = (prop::option::of(any::<(u64, u64)>()), prop::option::of((any::<u64>(), holders)), refuses);
 
-    let reached = prop::option::of(prop::collection::vec(any::<u64>(), 1));
-    let deletion = (prop_oneof![Just(0), any::<u64>()], prop::option::of((some_u32(), reached)));
+    let floor_us = prop_oneof![Just(0), any::<u64>()];
 
     let want = prop::sample::select(&[Want::Nothing, Want::Reply, Want::Gap]);
     let closing = (any::<bool>(), want, prop::option::of(0..=i64::MAX));
@@ -187,13 +180,12 @@ fn messages() -> impl Strategy<Value = Owned> {
     let level = (1..=u8::MAX, 0_u64..1 << 50, prop::option::of(probe));
     let level = prop::option::of(level.prop_map(|(level, wall_ms, probe)| LevelHeader { level, wall_ms, probe }));
 
-    let all = ((incarnation(), level), control, state, deletion, closing, lists);
-    all.prop_map(|(sender, (ord, echoed, relay, turn, flush_ms, (stable, random)), state, deletion, closing, lists)| {
+    let all = ((incarnation(), level), control, state, floor_us, closing, lists);
+    all.prop_map(|(sender, (ord, echoed, relay, turn, flush_ms, (stable, random)), state, floor_us, closing, lists)| {
         Owned {
             incarnation: sender.0,
             level: sender.1,
-            floor_us: deletion.0,
-            cut: deletion.1,
+            floor_us,
             control: ord.map(|ord| {
                 let echoed = echoed.map(|(ord, _, held_ms)| Ack { ord, held_ms });
                 Control { ord, echoed, relay: None, turn, flush_ms, stable, random }
@@ -335,7 +327,6 @@ fn longest(limits: &Limits) -> Owned {
         agree: Some((u64::MAX, Some(None))),
         refuses: Refuses::Row,
         floor_us: 0,
-        cut: None,
         full: true,
         want: Want::Gap,
         number: Some(i64::MAX),
@@ -424,16 +415,13 @@ fn member_list_is_omitted_if_too_long_but_all_always_fits() {
 }
 
 #[test]
-fn gc_fields_are_omitted_if_they_do_not_fit() {
+fn the_watermark_is_omitted_if_it_does_not_fit() {
     let mut owned = longest(&Tiny::LIMITS);
     let min = owned.header_len(usize::MAX);
     owned.floor_us = u64::MAX;
-    owned.cut = Some((u32::MAX, Some(std::vec![5])));
 
-    let all = min + size::FLOOR_FIELD + size::CUT_FIELD + 8;
-    // The field's size includes spare bytes, as many as `@` and the longest epoch take.
-    let written = all - 17;
-    for (until, expected) in [(all, written), (all - 1, min + size::FLOOR_FIELD), (min, min)] {
+    let all = min + size::FLOOR_FIELD;
+    for (until, expected) in [(all, all), (all - 1, min)] {
         assert_eq!(owned.header_len(until), expected, "{until}");
     }
 }

@@ -130,7 +130,7 @@ fn idle_nodes_free_a_deleted_counter_after_a_partition() {
 }
 
 #[test]
-fn a_store_that_is_full_of_tombstones_names_the_cause() {
+fn a_store_that_is_full_of_tombstones_accepts_a_key() {
     const KEYS: i64 = 4;
     let mut sim = pair(Strategy::Rumor, Protocol::PlainMap, KEYS as usize);
 
@@ -141,7 +141,5 @@ fn a_store_that_is_full_of_tombstones_names_the_cause() {
     }
     let reply = sim.ask(WRITER, r#""type":"write","key":"new","value":1"#);
 
-    let expected = "store full: it holds at most 4 keys; deleted keys keep their space until all members confirm, \
-                    so start or remove any member that is down";
-    assert_eq!(reply["body"]["text"], expected);
+    assert_eq!(reply["body"]["type"], "write_ok");
 }

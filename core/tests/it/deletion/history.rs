@@ -59,6 +59,8 @@ struct Change {
     is_marked_by: [bool; SEATS_MAX],
     /// The seats in which a process has exited after it had marked this change.
     lost_by: BTreeSet<usize>,
+    /// Whether all members have agreed on a state that includes this change.
+    is_agreed: bool,
     /// The limits whose causes this write has met.
     causes: BTreeSet<Limit>,
 }
@@ -145,7 +147,15 @@ impl Item {
     /// Records a change that its author has acknowledged.
     pub(super) fn record_change(&mut self, version: Version, origin: Origin) {
         let (is_marked_by, lost_by, causes) = Default::default();
-        self.changes.push(Change { version, origin, is_orphaned: false, is_marked_by, lost_by, causes });
+        self.changes.push(Change {
+            version,
+            origin,
+            is_orphaned: false,
+            is_marked_by,
+            lost_by,
+            is_agreed: false,
+            causes,
+        });
 
         let shown = &mut self.shown[origin.author];
         shown.newest = shown.newest.max(Some(version));
@@ -210,6 +220,7 @@ impl Item {
     pub(super) fn record_exit(&mut self, witness: &Witness<'_>) {
         let seat = witness.seat;
         self.record_lost_changes(witness);
+        self.record_lost_evictions(seat);
         for change in &mut self.changes {
             change.is_marked_by[seat] = false;
         }

@@ -1,4 +1,4 @@
-//! A gateway on the heap, with the default options, stores no more than its board can.
+//! A gateway on the heap, with the default options, never blocks its board with tombstones.
 
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
 use rumormill_core::{Change, Config, Member, Now, Value};
@@ -98,10 +98,10 @@ fn a_gateway_keeps_no_tombstones_that_would_fill_a_restarted_board() {
 }
 
 #[test]
-fn a_gateway_that_has_not_heard_its_board_accepts_only_as_many_deletions_as_the_board_can_store() {
-    let mut pair = Pair::new(KEYS);
+fn a_board_catches_up_with_more_tombstones_than_it_can_store() {
+    let mut pair = Pair::new(4_096);
 
-    assert_eq!(pair.delete_many_keys(), KEYS);
+    assert_eq!(pair.delete_many_keys(), 2 * KEYS);
 
     pair.start_board(1);
     pair.run_for_5_s();
@@ -119,5 +119,6 @@ fn a_counter_that_a_gateway_resets_again_and_again_takes_one_slot_while_the_boar
         pair.gate.delete_counter(pair.now(), "today").unwrap();
     }
 
-    assert_eq!(pair.gate.store().map.room(), KEYS - 1);
+    let map = &pair.gate.store().map;
+    assert_eq!((map.room(), map.tombstones()), (KEYS, 1));
 }

@@ -29,8 +29,8 @@ macro_rules! assert_sizes {
 #[test]
 fn fixed_storage_node_sizes_are_stable() {
     assert_sizes! {
-        Node<Tiny>: 23_408 + FAST,
-        Node<Small>: 307_808 + FAST,
+        Node<Tiny>: 23_344 + FAST,
+        Node<Small>: 307_744 + FAST,
     }
 }
 
@@ -40,12 +40,12 @@ fn node_component_sizes_are_stable() {
         Replica<Tiny>: 12_544,
         Store<Tiny>: 10_448,
         Causality<Tiny>: 2_064,
-        Gossip<Tiny>: 6_728,
+        Gossip<Tiny>: 6_648,
         ClientProtocol<Tiny>: 920,
         Replica<Small>: 232_976,
         Store<Small>: 224_800,
         Causality<Small>: 8_144,
-        Gossip<Small>: 52_776,
+        Gossip<Small>: 52_696,
         ClientProtocol<Small>: 4_440,
         Parser: if cfg!(feature = "fast") { 760 } else { 0 },
         Config: 48,
@@ -63,7 +63,7 @@ fn record_and_stack_type_sizes_are_stable() {
         Event<'_>: 128,
         Entry<'_>: 104,
         Token<'_>: 24,
-        Message<'_>: if cfg!(feature = "fast") { 2_232 } else { 1_504 },
+        Message<'_>: if cfg!(feature = "fast") { 2_200 } else { 1_472 },
         Out<'_, heapless::Vec<u8, 64>>: 288,
     }
 }

@@ -486,7 +486,7 @@ fn impossible_timestamps_are_deferred_without_blocking_others() {
     assert_eq!(one.node().store().set.len(), 1);
 }
 
-/// With a false `floor` or `cut`, tombstones are purged early, or late messages from dead processes are ignored. New
+/// With a false `floor`, late messages from dead processes are ignored. New
 /// writes of live members are accepted regardless of their timestamps, and old ones are deleted again.
 #[test]
 fn a_forged_floor_deletes_no_writes_of_a_live_process() {
@@ -495,7 +495,7 @@ fn a_forged_floor_deletes_no_writes_of_a_live_process() {
     one.join("n0", &["n0", "n1", "n2"]);
     let receive = |one: &mut One, peer: &str, more: &str| {
         let view = one.view();
-        one.receive(peer, &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{view}","cut":"0"{more}"#));
+        one.receive(peer, &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{view}"{more}"#));
     };
 
     receive(&mut one, "n2", &format!(r#","floor":{}"#, WALL_US + 3_600_000_000));

@@ -44,14 +44,14 @@ fn deleted_keys_take_no_capacity_while_a_member_is_down() {
         let refused = nodes.try_put(usize::MAX / 2).unwrap_err();
         assert_eq!(refused.kind(), OperationErrorKind::Full(Bound::Keys(KEYS)), "{storage:?}");
 
-        // Each member takes all of it from its disk or from a peer, and then they purge.
+        // Each member takes all of it from its disk or from a peer.
         nodes.run_for_ms(10_000);
         nodes.restart(0);
         nodes.restart(2);
         nodes.fall_silent(120_000);
         for member in nodes.members() {
             let map = &member.store().map;
-            assert_eq!((map.len(), map.tombstones()), (KEYS, KEYS / 4), "{storage:?}");
+            assert_eq!((map.len(), map.tombstones()), (KEYS, TOMBSTONES_MAX), "{storage:?}");
         }
     }
 }
@@ -73,7 +73,7 @@ fn the_keyspace_opens_a_log_with_that_many_tombstones() {
 }
 
 #[test]
-fn a_transaction_uses_the_space_too_and_the_error_names_its_limit() {
+fn a_transaction_uses_the_space_too_and_evicts_at_its_limit() {
     let mut nodes = Nodes::new(2, Storage::Memory);
     nodes.crash(1);
     let write_two = r#""type":"txn","txn":[["w",-1,1],["w",-2,1]]"#;
@@ -84,9 +84,8 @@ fn a_transaction_uses_the_space_too_and_the_error_names_its_limit() {
 
     // The two keys are the only live ones.
     nodes.churn(KEYS / 4 + KEYS..TOMBSTONES_MAX + KEYS - 2);
-    let refused = nodes.ask(r#""type":"write","key":"new","value":1"#);
-    let text = refused["text"].as_str().unwrap();
-    assert!(text.contains("at most 256 keys") && text.contains("four times as many"), "{text}");
+    assert_eq!(nodes.ask(r#""type":"txn","txn":[["w",-3,1],["w",-4,1]]"#)["type"], "txn_ok");
+    assert_eq!(nodes.member(0).store().map.tombstones(), TOMBSTONES_MAX + KEYS - 4);
 }
 
 #[test]

@@ -93,16 +93,14 @@ fn a_lone_node_purges_immediately() {
     assert_eq!(one.node().store().map.tombstones(), 0);
 }
 
-/// Returns the maximum tombstone count on any node for each second, while clients write and delete fresh keys.
-fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> {
-    // Strategy `relay` repairs a lost message only when the load drops. Until then no tombstone can be purged.
+/// Clients write and delete six times as many fresh keys as the stores hold, and the nodes never agree meanwhile.
+fn churn_under_load(strategy: Strategy, nodes: usize) {
+    // Strategy `relay` repairs a lost message only when the load drops.
     let loss = if strategy == Strategy::Relay { 0.0 } else { 0.02 };
     let links = Links { delay: Delay::Uniform { least_us: 20_000, most_us: 180_000 }, loss, ..CALM };
-    let limits = Limits { keys: 8_192, store_text_bytes: 1 << 20, ..limits(nodes) };
+    let limits = Limits { keys: 500, ..limits(nodes) };
     let mut sim = Sim::with_options(nodes, 3, links, purging(settings(strategy), limits));
-    sim.switch_off(without);
 
-    let mut max = Vec::new();
     for second in 0..60 {
         for op in 0..100 {
             let number = second * 50 + op / 2;
@@ -113,7 +111,6 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
             sim.with(at, |node, now| node.update(now, change)).unwrap();
             sim.run_for_ms(10);
         }
-        max.push(tombstones(&sim).into_iter().max().unwrap());
     }
 
     let settled_at = sim.converge(20_000);
@@ -123,32 +120,16 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
 
     assert_eq!(tombstones(&sim), vec![0; nodes], "{strategy:?}, equal after {settled_at} ms");
     assert!(sim.nodes().all(|node| node.store().map.is_empty()));
-    max
 }
 
 #[test]
 #[ignore = "slow; the gate runs it"]
-fn tombstones_level_off_under_constant_load() {
+fn stores_accept_new_keys_under_constant_load() {
     for strategy in Strategy::ALL {
         for nodes in [5, 25] {
-            let max = under_load(strategy, nodes, &[]);
-            let early = median(&max[10..35]);
-            let late = median(&max[35..]);
-            eprintln!(
-                "{strategy:?}, {nodes} nodes: typically {early} tombstones in seconds 10 to 35, {late} afterwards"
-            );
-
-            // 50 keys are deleted per second. A few lost messages prolong one round, so only the medians show a trend.
-            assert!(max[35..].iter().all(|tombstones| *tombstones <= 600), "{strategy:?}, {nodes} nodes: {max:?}");
-            assert!(late <= early + early / 2, "{strategy:?}, {nodes} nodes: {max:?}");
+            churn_under_load(strategy, nodes);
         }
     }
-}
-
-fn median(counts: &[usize]) -> usize {
-    let mut sorted = counts.to_vec();
-    sorted.sort_unstable();
-    sorted[sorted.len() / 2]
 }
 
 /// Delays a write from `n0` until the key has been deleted and all nodes have purged the tombstone. `meanwhile` runs at
@@ -269,12 +250,9 @@ fn overtaken(without: &[Rule]) -> bool {
 
     one.update(Change::Delete { key: KEY });
 
-    // Two rounds start after the deletion.
+    // Only one of the peers agrees.
     let sum = one.sum();
-    for round in [1, 2] {
-        let content = format!(r#""inc":5,"sum":"{sum}","agree":"{view}","cut":"{round}""#);
-        one.receive("n2", &format!(r#"{content},"digest":{{"n1@1":1}},"msg_id":{}"#, 1 + round));
-    }
+    one.receive("n2", &format!(r#""inc":5,"sum":"{sum}","agree":"{view}","digest":{{"n1@1":1}},"msg_id":2"#));
     assert_eq!(one.node().store().map.tombstones(), usize::from(without.is_empty()));
 
     let data = r#"[["n3@6",0,["w","k",7,0]]]"#;
@@ -286,9 +264,9 @@ fn overtaken(without: &[Rule]) -> bool {
 }
 
 #[test]
-fn under_load_a_tombstone_waits_for_concurrent_writes() {
+fn a_tombstone_waits_for_concurrent_writes() {
     assert!(!overtaken(&[]));
-    assert!(overtaken(&[Rule::SecondRound]));
+    assert!(overtaken(&[Rule::Cut]));
 }
 
 #[test]

@@ -11,8 +11,10 @@ use serde_json::{Value as Json, json};
 use crate::support::{CALM, limits, reseed, server_options};
 
 const KEYS: usize = 64;
-/// A quarter of [`KEYS`].
-const KEPT: usize = 16;
+/// The most tombstones that have space of their own.
+const KEPT: usize = 4 * KEYS;
+/// More deletions than a node keeps.
+const MANY: i64 = 300;
 /// Far more than a calm cluster needs to converge.
 const RECOVERY_MS: u64 = 60_000;
 
@@ -116,14 +118,14 @@ fn the_newest_tombstones_stay_and_older_ones_are_purged() {
     for strategy in Strategy::ALL {
         let mut nodes = Nodes::new(3, options(strategy));
 
-        nodes.churn(0, 0..100);
+        nodes.churn(0, 0..MANY);
         nodes.settle();
 
         assert!(nodes.cluster.is_converged() && nodes.cluster.is_silent(), "{strategy:?}");
         for at in 0..3 {
             let map = &nodes.member(at).store().map;
-            let kept: Vec<i64> = (0..100).filter(|key| map.stamp_us(Value::Int(*key)).is_some()).collect();
-            assert_eq!(kept, Vec::from_iter(100 - KEPT as i64..100), "{strategy:?}, n{at}");
+            let kept: Vec<i64> = (0..MANY).filter(|key| map.stamp_us(Value::Int(*key)).is_some()).collect();
+            assert_eq!(kept, Vec::from_iter(MANY - KEPT as i64..MANY), "{strategy:?}, n{at}");
         }
     }
 }
@@ -150,21 +152,6 @@ fn the_oldest_tombstones_are_purged_first_after_a_catch_up() {
 }
 
 #[test]
-fn a_large_store_keeps_1024_tombstones_even_of_the_longest_keys() {
-    let mut options = options(Strategy::Rumor);
-    options.limits = None;
-    let mut nodes = Nodes::new(1, options);
-    let longest = nodes.member(0).limits().text_bytes;
-
-    for number in 0..2_000 {
-        nodes.ask(0, json!({"type": "kv_delete", "key": format!("{number:0longest$}")}));
-    }
-    nodes.settle();
-
-    assert_eq!(nodes.tombstones(), [1_024]);
-}
-
-#[test]
 fn stats_count_an_own_deletion_as_kept_once_all_members_have_confirmed_it() {
     let counts = |nodes: &mut Nodes, at| {
         let stats = nodes.ask(at, json!({"type": "stats"}))["stats"].take();
@@ -181,12 +168,8 @@ fn stats_count_an_own_deletion_as_kept_once_all_members_have_confirmed_it() {
     assert_eq!(counts(&mut nodes, 0), json!({"waiting": 3, "kept": 2}));
     assert_eq!(counts(&mut nodes, 1), json!({"waiting": 0, "kept": 5}));
 
-    // Constant writes keep the nodes from converging, so only the GC rounds can confirm the deletions.
     nodes.cluster.heal();
-    for value in 0..3_000 {
-        nodes.write(value as usize % 3, -1, value);
-        nodes.cluster.run_for_ms(10);
-    }
+    nodes.settle();
     assert_eq!(counts(&mut nodes, 0), json!({"waiting": 0, "kept": 5}));
 }
 
@@ -206,7 +189,7 @@ fn a_node_without_the_option_purges_the_tombstones_that_it_fetches() {
         let mut nodes = Nodes::new(3, options(strategy));
         nodes.churn(0, 0..KEPT as i64);
         nodes.settle();
-        (100..100 + KEYS as i64).for_each(|key| nodes.write(1, key, 1));
+        (MANY..MANY + KEYS as i64).for_each(|key| nodes.write(1, key, 1));
         nodes.settle();
 
         let mut purging = options(strategy);
@@ -225,7 +208,7 @@ fn a_full_store_with_kept_tombstones_is_converted_to_the_keyspace_whole() {
     let mut options = with_disk(options(Strategy::Rumor));
     let mut nodes = Nodes::new(3, options);
     nodes.churn(0, 0..KEPT as i64);
-    for key in 100..100 + KEYS as i64 {
+    for key in MANY..MANY + KEYS as i64 {
         nodes.write(1, key, 1);
         nodes.cluster.run_for_ms(50);
     }
@@ -238,5 +221,5 @@ fn a_full_store_with_kept_tombstones_is_converted_to_the_keyspace_whole() {
     nodes.settle();
 
     assert_eq!([0, 1, 2].map(|at| nodes.member(at).store().map.len()), [KEYS; 3]);
-    assert_eq!(nodes.tombstones(), [KEPT; 3]);
+    assert_eq!(nodes.tombstones(), [KEYS / 4; 3], "the keyspace keeps fewer");
 }

@@ -1,6 +1,6 @@
-//! Tombstones that wait longer than the agreement or the GC rounds require, because those do not cover an older write
-//! of their key.
+//! Tombstones that outlast an agreement or an eviction, because an older write of their key may still arrive.
 
+use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Change, Config, Member, Node, Strategy, Value};
 use rumormill_sim::Joined as _;
 
@@ -18,7 +18,8 @@ struct Scripted {
 
 impl Scripted {
     fn new(incarnation: u64) -> Self {
-        let mut one = One::purging(config(1, Strategy::Rumor), &[]);
+        let options = purging(config(1, Strategy::Rumor), Limits { keys: 8, ..Heap::LIMITS });
+        let mut one = One::with_node(Node::with_options(options).unwrap(), &[]);
         one.join("n1", &["n1", "n2"]);
         Self { one, incarnation }
     }
@@ -40,12 +41,14 @@ impl Scripted {
         assert!(self.one.node().is_settled());
     }
 
-    /// Lets the node complete a GC round, without an agreement: the peer has the same vector, but another state.
-    fn complete_round(&mut self, round: u64) {
-        let sum = self.one.sum().to_string();
-        let (vector, state) = sum.split_at(16);
-        self.receive(&format!("{vector}{}", "1".repeat(state.len())), &format!(r#""cut":"{round}""#));
-        assert!(!self.one.node().is_settled());
+    /// Writes new keys until the node has evicted `count` tombstones.
+    fn evict(&mut self, count: usize) {
+        let left = self.tombstones() - count;
+        let mut key = 0;
+        while self.tombstones() > left {
+            self.one.update(Change::Write { key: Value::Int(key), value: Value::Int(0) });
+            key += 1;
+        }
     }
 
     fn tombstones(&mut self) -> usize {
@@ -79,58 +82,64 @@ fn a_gap_that_a_running_author_never_closes_does_not_block_purging() {
     pair.agree();
     assert_eq!(pair.tombstones(), 1, "only the tombstone behind the gap waits");
 
-    // It arrived in round 0, and waits for two rounds more than the usual three.
-    for round in 0..5 {
-        pair.complete_round(round);
-    }
-    assert_eq!(pair.tombstones(), 0);
-}
-
-#[test]
-fn changes_of_the_view_do_not_shorten_the_wait_after_a_gap_has_closed() {
-    let mut pair = Scripted::new(6);
-    pair.receive_disagreeing(r#""data":[["n2@6",1,["d","k",7]]]"#);
-    for _ in 0..3 {
-        pair.incarnation += 1;
-        pair.receive_disagreeing(r#""msg_id":1"#);
-    }
-
-    // The gap closes in round 0. Others need the tombstone only to finish round 1, and report that in round 2.
-    pair.receive_disagreeing(r#""data":[["n2@6",0,42]]"#);
-    pair.complete_round(0);
-    pair.complete_round(1);
-    assert_eq!(pair.tombstones(), 1);
-
-    pair.complete_round(2);
-    assert_eq!(pair.tombstones(), 0);
+    pair.evict(1);
 }
 
 /// The two changes of the peer's previous process: it has written [`KEY`], and then deleted it.
 const OLD_WRITE: &str = r#""data":[["n2@5",0,["w","k",1,6]]]"#;
 const OLD_DELETION: &str = r#""data":[["n2@5",1,["d","k",7]]]"#;
 
-/// Fails without `delay_tombstones_behind_gap`. In the first rounds of a view, the start of the view delays the
-/// tombstone as well.
 #[test]
-fn a_tombstone_that_arrives_behind_a_gap_in_a_later_round_waits_for_the_deleted_write() {
+fn a_tombstone_behind_a_gap_is_evicted_after_newer_ones() {
     let mut pair = Scripted::new(6);
-    for round in 0..4 {
-        pair.complete_round(round);
-    }
-
-    // Three rounds would purge a tombstone in the frontier.
     pair.receive_disagreeing(OLD_DELETION);
-    for round in 4..7 {
-        pair.complete_round(round);
+    pair.receive_disagreeing(r#""data":[["n2@6",0,["d","newer",8]]]"#);
+
+    pair.evict(1);
+    pair.receive_disagreeing(OLD_WRITE);
+
+    assert!(!pair.has_key());
+}
+
+#[test]
+fn a_deletion_that_no_peer_has_is_evicted_after_newer_ones() {
+    let mut pair = Scripted::new(6);
+    pair.one.update(Change::Delete { key: KEY });
+    pair.receive_disagreeing(r#""data":[["n2@6",0,["d","newer",8]]]"#);
+
+    pair.evict(1);
+    pair.receive_disagreeing(r#""data":[["n2@5",0,["w","k",1,0]]]"#);
+
+    assert!(!pair.has_key());
+}
+
+/// The peer may have received a skip in place of the tombstone, and still store the key.
+#[test]
+fn an_acknowledged_dot_confirms_a_write_but_not_a_deletion() {
+    for (change, is_confirmed) in [(Change::Write { key: KEY, value: KEY }, true), (Change::Delete { key: KEY }, false)]
+    {
+        let mut pair = Scripted::new(6);
+        let may_power_down =
+            |pair: &mut Scripted| pair.one.with(|node, now| node.member_mut().unwrap().may_power_down(now, &["n2"]));
+        pair.one.update(change);
+
+        pair.receive_disagreeing(r#""digest":{"n1@1":1}"#);
+        assert_eq!(may_power_down(&mut pair), is_confirmed, "{change:?}");
+
+        pair.agree();
+        assert!(may_power_down(&mut pair));
     }
+}
+
+/// Fails if a node adopts a watermark only once it has everything that the sender has.
+#[test]
+fn a_node_that_is_catching_up_rejects_a_value_whose_tombstone_the_sender_has_evicted() {
+    let mut pair = Scripted::new(6);
+    pair.receive_disagreeing(r#""floor":7,"digest":{"n2@5":9},"data":[["n2@5",0,[2]]]"#);
 
     pair.receive_disagreeing(OLD_WRITE);
-    assert!(!pair.has_key());
 
-    for round in 7..10 {
-        pair.complete_round(round);
-    }
-    assert_eq!(pair.tombstones(), 0);
+    assert!(!pair.has_key());
 }
 
 /// Fails without `unmark_behind_gap`.
@@ -153,7 +162,7 @@ fn a_deletion_that_was_purged_behind_a_gap_is_resent_once_the_gap_closes() {
     assert!(!pair.has_key());
 }
 
-/// Fails without the wait for a staged write in `purge_tombstones_up_to`.
+/// Fails without the wait for a staged write in `try_purge`.
 #[test]
 fn a_tombstone_outlasts_an_older_write_that_waits_for_the_disk() {
     let mut disk = Disk::default();

@@ -90,16 +90,15 @@ fn post_jobs(fleet: &mut Fleet, jobs: std::ops::Range<usize>) -> usize {
 }
 
 #[test]
-fn a_fleet_accepts_keys_again_when_an_absent_board_returns() {
+fn a_fleet_accepts_keys_while_a_board_is_absent() {
     const ABSENT: usize = BOARDS - 1;
     for seed in seeds(sample(10)) {
         eprintln!("seed {seed}");
         let mut fleet = start_fleet(Events::Off, 0.0, seed);
         assert_eq!(post_jobs(&mut fleet, 0..5), 5);
 
-        // No tombstone is purged while a member is down.
         power_down(&mut fleet, ABSENT);
-        assert_eq!(post_jobs(&mut fleet, 100..130), KEYS);
+        assert_eq!(post_jobs(&mut fleet, 100..130), 30);
 
         fleet.wake(ABSENT).unwrap();
         fleet.wait(ABSENT, 10 * MINUTE_MS);
@@ -107,6 +106,36 @@ fn a_fleet_accepts_keys_again_when_an_absent_board_returns() {
         restart_all(&mut fleet);
 
         assert_eq!(post_jobs(&mut fleet, 200..210), 10);
+    }
+}
+
+#[test]
+fn a_board_that_is_full_of_deleted_values_replaces_them_with_the_new_keys() {
+    const ABSENT: usize = BOARDS - 1;
+    for (seed, events) in seeds(sample(10)).zip([Events::Off, Events::Polled].into_iter().cycle()) {
+        eprintln!("seed {seed}");
+        let mut fleet = start_fleet(events, 0.0, seed);
+        let replace_keys = |fleet: &mut Fleet, keys: std::ops::Range<usize>| {
+            for key in keys {
+                if let Some(old) = key.checked_sub(KEYS) {
+                    update(fleet, GATEWAY, delete(old)).unwrap();
+                }
+                update(fleet, GATEWAY, write(key, 1)).unwrap();
+                fleet.radio.run_for_ms(1_000);
+            }
+        };
+        replace_keys(&mut fleet, 0..KEYS);
+
+        power_down(&mut fleet, ABSENT);
+        replace_keys(&mut fleet, KEYS..3 * KEYS);
+        fleet.wake(ABSENT).unwrap();
+        fleet.wait(ABSENT, 10 * MINUTE_MS);
+        fleet.radio.converge(10 * MINUTE_MS);
+
+        for at in 0..BOARDS {
+            let map = &fleet.device(at).member().store().map;
+            assert!((2 * KEYS..3 * KEYS).all(|key| map.get(int(key)).is_some()), "board {at}");
+        }
     }
 }
 

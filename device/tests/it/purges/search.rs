@@ -1,9 +1,10 @@
 //! Random histories of new keys, deletions, sleep and power cuts, after which the emptied store must accept new keys.
+//! The boards create keys until their tables are full, and no deleted key may return.
 
 use std::collections::BTreeSet;
 
-use rumormill_core::{LwwMap, Value};
-use rumormill_sim::seeds::{are_default, assert_rare, is_full, reseed, seeds};
+use rumormill_core::{Change, LwwMap, Value};
+use rumormill_sim::seeds::{is_full, reseed, seeds};
 
 use super::{
     BOARDS, Events, Fleet, GATEWAY, Jobs, KEYS, SENSORS, begin_power_down, delete, restart_all, start_fleet, update,
@@ -15,37 +16,20 @@ const TURNS: usize = 100;
 /// Longer than any retry interval, by enough to outlast a series of lost frames.
 const RECOVERY_MS: u64 = 5 * MINUTE_MS;
 
-/// The reserve that `docs/guides/embedding.md` asks for if no key is permanent.
-const fn advised_reserve(writers: usize) -> usize {
-    KEYS - KEYS / (writers + 1)
-}
-
 #[derive(Clone, Copy, Debug)]
 struct Setup {
     /// The first boards create and delete keys.
     writers: usize,
-    /// A board creates a key only while more slots than this are free.
-    reserve: usize,
     events: Events,
     loss: f64,
 }
 
 impl Setup {
-    fn new(writers: usize, reserve: usize, seed: u64) -> Self {
+    fn new(seed: u64) -> Self {
         let events = if seed & 1 == 0 { Events::Off } else { Events::Polled };
         let loss = if seed & 2 == 0 { 0.0 } else { 0.2 };
-        Self { writers, reserve, events, loss }
+        Self { writers: 1 + (seed >> 2) as usize % 3, events, loss }
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
-    AcceptsKeys,
-    /// The boards together store more keys and tombstones than one table holds, so they cannot converge and purge.
-    Overcommitted {
-        /// How many of those slots their writers have not purged.
-        unpurged: usize,
-    },
 }
 
 struct Trial {
@@ -56,8 +40,12 @@ struct Trial {
     slots_at_switch_off: [Option<BTreeSet<usize>>; BOARDS],
     /// How many slots the boards have freed, and found occupied again after a start.
     returned_slots: usize,
-    /// The board that has created each key.
-    writer_of_key: Vec<usize>,
+    next_key: usize,
+    /// The keys whose creation, and whose deletion, is in the flash of the board that made it.
+    created: BTreeSet<usize>,
+    deleted: BTreeSet<usize>,
+    /// The keys that any board has tried to delete.
+    doomed: BTreeSet<usize>,
     random: u64,
 }
 
@@ -69,29 +57,28 @@ impl Trial {
             is_on: [true; BOARDS],
             slots_at_switch_off: Default::default(),
             returned_slots: 0,
-            writer_of_key: Vec::new(),
+            next_key: 0,
+            created: BTreeSet::new(),
+            deleted: BTreeSet::new(),
+            doomed: BTreeSet::new(),
             random: reseed(seed),
         }
     }
 
-    fn run(setup: Setup, seed: u64) -> Outcome {
+    fn run(setup: Setup, seed: u64) {
         let mut trial = Self::new(setup, seed);
         for _ in 0..TURNS {
             trial.take_turn();
         }
         trial.end_faults();
 
-        let outcome = trial.empty_and_refill();
-        assert_eq!(trial.returned_slots, 0, "a start should not undo a purge; the outcome is {outcome:?}");
-        outcome
+        trial.assert_right_keys();
+        trial.empty_and_refill();
+        assert_eq!(trial.returned_slots, 0, "a start should not undo a purge");
     }
 
     fn below(&mut self, bound: usize) -> usize {
         next(&mut self.random) % bound
-    }
-
-    fn next_key(&self) -> usize {
-        self.writer_of_key.len()
     }
 
     fn map(&self, at: usize) -> &LwwMap<Jobs> {
@@ -101,7 +88,7 @@ impl Trial {
     /// The keys that have a value or a tombstone on a board.
     fn occupied_slots(&self, at: usize) -> BTreeSet<usize> {
         let map = self.map(at);
-        (0..self.next_key()).filter(|key| map.find(int(*key)).is_some()).collect()
+        (0..self.next_key).filter(|key| map.find(int(*key)).is_some()).collect()
     }
 
     fn take_turn(&mut self) {
@@ -153,47 +140,32 @@ impl Trial {
         for _ in 0..count {
             // A pending change takes a slot that `room` does not show.
             let pending = self.fleet.device(at).member().stats().staged as usize;
-            if self.map(at).room() <= self.setup.reserve + pending {
+            if self.map(at).room() <= pending {
                 return;
             }
 
-            let key = self.next_key();
-            self.writer_of_key.push(at);
-
-            // A power cut may interrupt the write.
-            let _ = update(&mut self.fleet, at, write(key, 1));
+            let key = self.next_key;
+            self.next_key += 1;
+            if self.save(at, write(key, 1)) {
+                self.created.insert(key);
+            }
         }
     }
 
-    /// Lets each writer create keys until it reaches the reserve, before any of them hears from another.
-    fn create_keys_concurrently(&mut self) {
-        for at in 0..self.setup.writers {
-            self.create_keys(at, KEYS);
-        }
-    }
-
-    /// Fills the writers' shares, and deletes the keys. Returns a board that still has their tombstones when the writers
-    /// have purged them.
-    fn run_until_writers_have_purged(&mut self) -> Option<usize> {
-        self.create_keys_concurrently();
-        self.fleet.radio.run_for_ms(RECOVERY_MS);
-        self.delete_keys(GATEWAY);
-
-        let writers = self.setup.writers;
-        while (0..writers).any(|at| !self.occupied_slots(at).is_empty()) {
-            self.fleet.radio.step(u64::MAX).expect("the writers should purge");
-        }
-        self.fleet.radio.run_for_ms(0);
-
-        (writers..BOARDS).find(|at| !self.occupied_slots(*at).is_empty())
+    /// Makes a change, and returns whether it is in the flash. A power cut may interrupt it.
+    fn save(&mut self, at: usize, change: Change<'_>) -> bool {
+        let is_accepted = update(&mut self.fleet, at, change).is_ok();
+        is_accepted && !self.fleet.device(at).is_waiting() && !self.fleet.flash[at].is_off()
     }
 
     /// Deletes all keys that a board stores.
     fn delete_keys(&mut self, at: usize) {
         let keys: Vec<_> = self.map(at).iter().map(|(key, ..)| number(key)).collect();
         for key in keys {
-            // A power cut may interrupt the deletion.
-            let _ = update(&mut self.fleet, at, delete(key));
+            self.doomed.insert(key);
+            if self.save(at, delete(key)) {
+                self.deleted.insert(key);
+            }
         }
     }
 
@@ -256,36 +228,38 @@ impl Trial {
         }
     }
 
+    /// Each kept key is on some board. Unless the keys exceed a table, the boards agree, and none shows a deleted one.
+    fn assert_right_keys(&self) {
+        let keys_of = |at| self.map(at).iter().map(|(key, ..)| number(key));
+        let shown: BTreeSet<usize> = (0..BOARDS).flat_map(keys_of).collect();
+
+        let lost: Vec<_> = self.created.difference(&self.doomed).filter(|key| !shown.contains(key)).collect();
+        assert!(lost.is_empty(), "the keys {lost:?} are lost");
+        if shown.difference(&self.deleted).count() <= KEYS {
+            assert!(
+                shown.is_disjoint(&self.deleted),
+                "{:?} are back",
+                Vec::from_iter(shown.intersection(&self.deleted))
+            );
+            assert!(self.fleet.radio.is_converged());
+        }
+    }
+
     /// Deletes all keys, restarts all boards, and checks that the whole table is available on each.
-    fn empty_and_refill(&mut self) -> Outcome {
+    fn empty_and_refill(&mut self) {
         for at in 0..BOARDS {
             self.delete_keys(at);
             self.fleet.radio.run_for_ms(5_000);
         }
         self.fleet.radio.run_for_ms(RECOVERY_MS);
 
-        if let Some(outcome) = self.find_overcommitment() {
-            return outcome;
-        }
+        assert!((0..BOARDS).all(|at| self.map(at).is_empty()), "a deleted key is back");
 
         restart_all(&mut self.fleet);
-        for key in self.next_key()..self.next_key() + KEYS {
+        for key in self.next_key..self.next_key + KEYS {
             update(&mut self.fleet, GATEWAY, write(key, 1)).expect("the emptied store should accept keys");
         }
         self.fleet.radio.converge(RECOVERY_MS);
-        Outcome::AcceptsKeys
-    }
-
-    fn find_overcommitment(&self) -> Option<Outcome> {
-        let all_slots: BTreeSet<_> = (0..BOARDS).flat_map(|at| self.occupied_slots(at)).collect();
-        let unpurged = all_slots.iter().filter(|key| !self.is_purged_by_writer(**key)).count();
-        (all_slots.len() > KEYS).then_some(Outcome::Overcommitted { unpurged })
-    }
-
-    /// Whether a key's writer has freed its slot, and no board shows a value for it.
-    fn is_purged_by_writer(&self, key: usize) -> bool {
-        let is_freed = self.map(self.writer_of_key[key]).find(int(key)).is_none();
-        is_freed && (0..BOARDS).all(|at| self.map(at).get(int(key)).is_none())
     }
 }
 
@@ -294,119 +268,11 @@ fn number(key: Value<'_>) -> usize {
     number as usize
 }
 
-/// The guide's reserve limits each writer to one share of the table, and leaves one more for old tombstones. It fails
-/// only if the boards that have missed purges keep more than that. Panics if a fleet is blocked for another reason.
-fn assert_blocked_only_by_missed_purges(outcome: Outcome, writers: usize) {
-    let Outcome::Overcommitted { unpurged } = outcome else { return };
-    let shares_of_writers = writers * (KEYS - advised_reserve(writers));
-    assert!(unpurged <= shares_of_writers, "{unpurged} keys exceed the writers' shares of {shares_of_writers}");
-}
-
-fn assert_rarely_blocked(outcomes_with_reserve: &[Outcome]) {
-    // This ceiling is more than `docs/results.md` measures.
-    let is_blocked = outcomes_with_reserve.iter().map(|outcome| *outcome != Outcome::AcceptsKeys);
-    assert_rare("boards block each other despite the guide's reserve", 1.0 / 300.0, is_blocked);
-
-    if are_default() {
-        assert_eq!(count_blocked(outcomes_with_reserve), 0, "the default seeds block no fleet");
-    }
-}
-
-fn count_blocked(outcomes: &[Outcome]) -> usize {
-    outcomes.iter().filter(|outcome| **outcome != Outcome::AcceptsKeys).count()
-}
-
 #[test]
 fn an_emptied_store_accepts_keys_after_sleep_and_power_cuts() {
-    let mut outcomes_with_reserve = Vec::new();
-
-    for seed in seeds(if is_full() { 240 } else { 8 }) {
-        // `Setup::new` takes the two lowest bits of the seed.
-        let writers = 1 + (seed >> 2) as usize % 3;
-        let keeps_reserve = (seed >> 2) % 4 != 3;
-        let setup = Setup::new(writers, if keeps_reserve { advised_reserve(writers) } else { 0 }, seed);
+    for seed in seeds(if is_full() { 240 } else { 12 }) {
+        let setup = Setup::new(seed);
         eprintln!("seed {seed}: {setup:?}");
-
-        let outcome = Trial::run(setup, seed);
-
-        if keeps_reserve {
-            assert_blocked_only_by_missed_purges(outcome, writers);
-            outcomes_with_reserve.push(outcome);
-        }
+        Trial::run(setup, seed);
     }
-
-    assert_rarely_blocked(&outcomes_with_reserve);
-}
-
-#[test]
-fn a_board_that_misses_the_purge_of_two_shares_blocks_the_fleet_despite_the_reserve() {
-    const WRITERS: usize = 2;
-    let mut trial = Trial::new(Setup::new(WRITERS, advised_reserve(WRITERS), 0), 0);
-
-    // The boards purge in a random order, so it can take a few attempts until the writers are not the last.
-    let mut late_board = None;
-    for _ in 0..100 {
-        late_board = trial.run_until_writers_have_purged();
-        if late_board.is_some() {
-            break;
-        }
-    }
-    trial.switch_off(late_board.expect("some board should purge after the writers"));
-
-    // All running boards get the new keys, so that the late board finds no peer with its own state.
-    trial.create_keys_concurrently();
-    trial.fleet.radio.run_for_ms(RECOVERY_MS);
-    trial.end_faults();
-
-    assert!(!trial.fleet.radio.is_converged());
-    let outcome = trial.find_overcommitment().expect("the old tombstones and the new keys should exceed a table");
-    assert_blocked_only_by_missed_purges(outcome, WRITERS);
-}
-
-#[test]
-#[should_panic(expected = "exceed the writers' shares")]
-fn a_fleet_that_is_blocked_without_a_missed_purge_is_not_excused() {
-    const WRITERS: usize = 2;
-    // Together the writers exceed the table by two keys.
-    let mut trial = Trial::new(Setup::new(WRITERS, KEYS / WRITERS - 1, 0), 0);
-    trial.create_keys_concurrently();
-    trial.end_faults();
-
-    let outcome = trial.empty_and_refill();
-
-    assert_blocked_only_by_missed_purges(outcome, WRITERS);
-}
-
-#[test]
-#[should_panic(expected = "9 of 180 trials meet a limit")]
-fn one_blocked_fleet_in_twenty_is_not_excused() {
-    let mut outcomes = [Outcome::AcceptsKeys; 180];
-    outcomes[..9].fill(Outcome::Overcommitted { unpurged: 0 });
-
-    assert_rarely_blocked(&outcomes);
-}
-
-/// Prints the figures for `docs/results.md`.
-#[test]
-#[ignore = "slow; the gate runs it"]
-fn a_reserve_of_keys_keeps_boards_from_blocking_each_other() {
-    let runs = if is_full() { 40 } else { 2 };
-    let mut outcomes_with_reserve = Vec::new();
-
-    for writers in 1..=3 {
-        let advised = advised_reserve(writers);
-        for reserve in [0, KEYS / 4, advised - 2, advised - 1, advised] {
-            let outcomes: Vec<_> = (0..runs).map(|seed| Trial::run(Setup::new(writers, reserve, seed), seed)).collect();
-            println!("| {writers} | {reserve} | {} of {runs} |", count_blocked(&outcomes));
-
-            if reserve == advised {
-                for outcome in &outcomes {
-                    assert_blocked_only_by_missed_purges(*outcome, writers);
-                }
-                outcomes_with_reserve.extend(outcomes);
-            }
-        }
-    }
-
-    assert_rarely_blocked(&outcomes_with_reserve);
 }

@@ -5,8 +5,8 @@ use crate::causality::{Sum, Tag};
 use crate::storage::INCARNATION_MAX;
 use crate::wire::chunks::{Item, RawEntry, SEQ_MAX};
 use crate::wire::gossip::{
-    Ack, Control, Digits, GcRound, Header, Holders, Kind, LevelHeader, Lists, OF_VIEW, Probe, ProbeKind, ReadChunks,
-    Received, Refuses, RowName, Str, Want,
+    Ack, Control, Digits, Header, Holders, Kind, LevelHeader, Lists, OF_VIEW, Probe, ProbeKind, ReadChunks, Received,
+    Refuses, RowName, Str, Want,
 };
 use crate::wire::json::Token;
 
@@ -148,13 +148,12 @@ impl<'a> Cursor<'a> {
         };
 
         let floor_us = if has(flag::FLOOR) { self.varint()? } else { 0 };
-        let gc_round = if has(flag::CUT) {
-            let round = self.small()?;
-            let reached = if has(flag::REACHED) { self.members()? } else { Holders::Sender };
-            Some(GcRound { round, reached })
-        } else {
-            None
-        };
+        if has(flag::CUT) {
+            self.small()?;
+            if has(flag::REACHED) {
+                self.members()?;
+            }
+        }
 
         let refuses = match (has(flag::NO_ROW), has(flag::REFUSES)) {
             (true, _) => Refuses::Row,
@@ -174,7 +173,6 @@ impl<'a> Cursor<'a> {
             holders,
             refuses,
             floor_us,
-            gc_round,
             ..Header::default()
         };
         Some((header, if ord.is_some() { relay } else { None }))

@@ -9,7 +9,7 @@ use super::super::{SizeLimit, Writer};
 use super::*;
 use crate::causality::Sum;
 use crate::storage::{INCARNATION_MAX, Storage as _, Tiny};
-use crate::wire::gossip::{Ack, Control, GcRound, Lists, ReadChunks as _, Str};
+use crate::wire::gossip::{Ack, Control, Lists, ReadChunks as _, Str};
 use crate::wire::{Item, Scratch};
 
 /// Encodes a message with ranked names in at most `limit` bytes.
@@ -56,13 +56,12 @@ const fn past_row(rank: u32, epoch: u64) -> Name<'static> {
 
 #[test]
 fn incarnations_in_the_view_are_omitted() {
-    let gc_round = Some(GcRound { round: 3, reached: Holders::Sender });
     let control = Some(Control { ord: 4, echoed: Some(Ack { ord: 5, held_ms: 6 }), ..Control::default() });
     let relay = Some(RowName::Rank(1, None));
     let sum = Some(Sum { vector: 1, state: 2 });
     let view = Some(3);
     let end = Header { full: true, want: Want::Gap, number: Some(7), ..Header::default() };
-    let header = Header { ranked: true, incarnation: 70, control, echoed_incarnation: 80, sum, view, gc_round, ..end };
+    let header = Header { ranked: true, incarnation: 70, control, echoed_incarnation: 80, sum, view, ..end };
     let rows = [(current_row(0, 70), 9), (past_row(62, 71), 10), (Name::full("gone", 5), 11)];
     let entries = [(current_row(0, 70), Entry::bare(Arg::Int(-42)))];
 
@@ -118,10 +117,6 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
         holders: Holders::Listed(Digits::Bits { words: &[u64::MAX; 64], count: 1_024 }),
         refuses: Refuses::Row,
         floor_us: u64::MAX,
-        gc_round: Some(GcRound {
-            round: all,
-            reached: Holders::Listed(Digits::Bits { words: &[1; 64], count: 1_024 }),
-        }),
         ..Header::default()
     };
 
@@ -137,8 +132,8 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
         assert!(message.len() <= min, "{} > {min}", message.len());
         let (_, read) = Compact::decode(&message).expect("an encoded message decodes");
         assert_eq!(
-            (read.header.holders, read.header.gc_round, read.header.floor_us),
-            (Holders::Sender, None, 0),
+            (read.header.holders, read.header.floor_us),
+            (Holders::Sender, 0),
             "optional header fields that do not fit should be omitted"
         );
     }
@@ -146,10 +141,31 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
     // With enough space, the optional fields are written.
     let message = ranked(4_000, (&header, relay), &[], &[]);
     let (_, read) = Compact::decode(&message).expect("an encoded message decodes");
-    assert_eq!(
-        (read.header.holders, read.header.gc_round, read.header.floor_us),
-        (header.holders, header.gc_round, u64::MAX)
-    );
+    assert_eq!((read.header.holders, read.header.floor_us), (header.holders, u64::MAX));
+}
+
+#[test]
+fn the_gc_round_of_an_earlier_version_is_skipped() {
+    let sum = Some(Sum { vector: 1, state: 2 });
+    let header = Header { ranked: true, sum, view: Some(3), floor_us: 4, ..Header::default() };
+    let message = ranked(200, (&header, None), &[(current_row(0, 70), 9)], &[]);
+    let fields = |flags| {
+        let mut bytes = heapless::Vec::<u8, 64>::new();
+        let mut out = Out::new(&mut bytes);
+        write_fields(&mut out, &header, None, flags);
+        out.finish().unwrap();
+        bytes
+    };
+    let flags = flags(&header, false);
+    let (kind, lists) = (&message[..1], &message[1 + fields(flags).len()..]);
+
+    // Round 5, and a set of one byte.
+    for (round_flags, round) in [(flag::CUT, &[5][..]), (flag::CUT | flag::REACHED, &[5, 1, 0x30])] {
+        let old = [kind, &fields(flags | round_flags), round, lists].concat();
+
+        let (_, read) = Compact::decode(&old).expect("a message of 0.2 decodes");
+        assert_eq!((read.header.floor_us, read.lists.digest().count()), (4, 1));
+    }
 }
 
 /// Reads everything in a message.

@@ -23,6 +23,9 @@ pub(in crate::deletion) enum Limit {
     SlowWriteAfterPurge,
     DeletedValueBeatsOlderOne,
     UnknownWriteAfterPurge,
+    MissedEviction,
+    UnseenWriteAfterEviction,
+    EvictedDeletionLost,
 
     // A value is missing.
     NewerWriteLost,
@@ -40,7 +43,7 @@ pub(in crate::deletion) enum Span {
 }
 
 impl Limit {
-    pub(in crate::deletion) const ALL: [Self; 13] = [
+    pub(in crate::deletion) const ALL: [Self; 16] = [
         Self::LateMessageOfDeadProcess,
         Self::LateMessageOfLivePeer,
         Self::UnsavedDeletion,
@@ -51,6 +54,9 @@ impl Limit {
         Self::SlowWriteAfterPurge,
         Self::DeletedValueBeatsOlderOne,
         Self::UnknownWriteAfterPurge,
+        Self::MissedEviction,
+        Self::UnseenWriteAfterEviction,
+        Self::EvictedDeletionLost,
         Self::NewerWriteLost,
         Self::TiedWrites,
         Self::NewerWriteOnItsWay,
@@ -60,13 +66,17 @@ impl Limit {
     pub(super) fn span(self) -> Span {
         match self {
             Self::PurgeBehindGap | Self::NewerWriteOnItsWay => Span::Brief,
-            Self::LateMessageOfLivePeer | Self::UnsavedDeletion | Self::StaleFormerMember => Span::UntilPause,
+            Self::LateMessageOfLivePeer | Self::UnsavedDeletion | Self::StaleFormerMember | Self::MissedEviction => {
+                Span::UntilPause
+            }
             Self::LateMessageOfDeadProcess
             | Self::ForgottenNewcomer
             | Self::WriteOfFormerMember
             | Self::SlowWriteAfterPurge
             | Self::DeletedValueBeatsOlderOne
             | Self::UnknownWriteAfterPurge
+            | Self::UnseenWriteAfterEviction
+            | Self::EvictedDeletionLost
             | Self::NewerWriteLost
             | Self::TiedWrites => Span::Permanent,
         }
@@ -248,6 +258,50 @@ impl Item {
         }
     }
 
+    /// Records the deletions that a process has marked and does not store, before all members have agreed on them. It has
+    /// evicted their tombstones, or received skips from a node that has.
+    pub(in crate::deletion) fn record_evictions(
+        &mut self,
+        witness: &Witness<'_>,
+        is_settled: bool,
+        stores: &dyn Fn(Origin) -> bool,
+    ) {
+        if is_settled {
+            for change in &mut self.changes {
+                change.is_agreed |= (witness.mark_of)(change.origin) == Mark::InFrontier;
+            }
+            return;
+        }
+
+        let is_evicted = |deletion: &&Change| {
+            // An eviction behind a gap clears the mark.
+            let has_had = witness.has_marked(deletion) || self.shown[witness.seat].newest == Some(deletion.version);
+            let is_stored = self.changes.iter().any(|other| other.version >= deletion.version && stores(other.origin));
+            let is_gone = has_had && !is_stored && witness.watermark_us >= deletion.version.stamp_us;
+            deletion.version.kind == Kind::Deletion && !deletion.is_agreed && is_gone
+        };
+        let Some(deletion) = self.changes.iter().filter(is_evicted).map(|change| change.version).max() else { return };
+
+        let shown_us = self.shown[witness.seat].stamp_us;
+        let is_unshown = |write: &&mut Change| write.version < deletion && shown_us != Some(write.version.stamp_us);
+        for write in self.changes.iter_mut().filter(is_unshown) {
+            // The process deletes a value again if it has applied it before. One that it stores has only just arrived.
+            let has_applied = witness.has_marked(write) && !stores(write.origin);
+            write.causes.insert(if has_applied { Limit::MissedEviction } else { Limit::UnseenWriteAfterEviction });
+        }
+    }
+
+    /// Records the values whose evicted deletion no other process knows of, when the one in `seat` exits.
+    pub(super) fn record_lost_evictions(&mut self, seat: usize) {
+        let shown = self.shown;
+        for write in self.changes.iter_mut().filter(|change| change.causes.contains(&Limit::MissedEviction)) {
+            let knows = |other: usize| shown[other].stamp_us.is_none() && shown[other].newest > Some(write.version);
+            if !(0..shown.len()).any(|other| other != seat && knows(other)) {
+                write.causes.insert(Limit::EvictedDeletionLost);
+            }
+        }
+    }
+
     /// The limits by which the process in `seat` can show `value` in spite of a newer change.
     pub(super) fn causes_of_return(
         &self,
@@ -262,6 +316,10 @@ impl Item {
         let writes = self.writes().filter(|write| write.version == value);
         let mut limits: BTreeSet<Limit> = writes.flat_map(|write| write.causes.iter().copied()).collect();
         limits.remove(&Limit::NewerWriteLost);
+        // An old copy must not return: one process that has applied the value suffices to delete it again.
+        if limits.contains(&Limit::MissedEviction) {
+            limits.remove(&Limit::UnseenWriteAfterEviction);
+        }
 
         let is_from_old_disk = self.shown_before_restart[seat] > Some(value);
         limits.extend(is_from_old_disk.then_some(Limit::UnsavedDeletion));

@@ -1,5 +1,6 @@
 //! Compares what a node shows with the history, and reads the inner state on which the documented limits depend.
 
+use rumormill_core::replicated::Replicated as _;
 use rumormill_core::{ServiceApi as _, Value};
 use rumormill_sim::Cluster;
 
@@ -41,6 +42,10 @@ impl World {
         let has_changed = self.seats[seat].observed != state;
         if self.plan.has(Fault::Merges) && (has_changed || tombstones < self.seats[seat].tombstones) {
             self.record_purges_without_former_members(seat);
+        }
+
+        if self.plan.evicts() {
+            self.record_evictions(seat);
         }
 
         let relapsed_item = if has_changed { self.read_items(seat) } else { None };
@@ -100,6 +105,22 @@ impl World {
         Some(if has_exited { Source::DeadProcess } else { Source::LivePeer { seat: sender.seat } })
     }
 
+    fn record_evictions(&mut self, seat: usize) {
+        let cluster = &self.cluster;
+        let member = cluster.node(seat).member();
+        let map = &member.store().map;
+        let mark_of = &|origin| mark_of(cluster, seat, origin);
+        let witness = Witness::without_input(seat, map.watermark().stamp_us, mark_of);
+        let stores = |origin: Origin| {
+            let row = member.row_of(&cluster.ids()[origin.author], origin.epoch);
+            row.and_then(|row| map.seek(row, origin.seq - 1)).is_some_and(|at| map.seq(at) == origin.seq)
+        };
+
+        for item in self.items.iter_mut().filter(|item| item.is_deleted()) {
+            item.record_evictions(&witness, member.is_settled(), &stores);
+        }
+    }
+
     fn record_marks(&mut self, seat: usize) {
         let mark_of = &|origin| mark_of(&self.cluster, seat, origin);
         let witness = Witness::without_input(seat, self.seats[seat].watermark_us, mark_of);
@@ -121,7 +142,7 @@ impl World {
 
     /// A node does not wait for running nodes that it has removed, or has not met since it started alone. Nor does it
     /// wait for a member that has missed both the removal and the readmission of a running node: their views have the
-    /// same name again, so the member's reports from earlier GC rounds count for the new ones.
+    /// same name again, so the member's earlier reports count for the new view.
     pub(super) fn may_purge_without(&self, seat: usize, other: usize) -> bool {
         let has_same_view = self.member(seat).gossip().view_name() == self.member(other).gossip().view_name();
         let has_missed_readmission = |id: &String| self.membership_number(other, id) < self.membership_number(seat, id);

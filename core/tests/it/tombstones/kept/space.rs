@@ -3,7 +3,7 @@
 use rumormill_core::Strategy;
 use serde_json::{Value as Json, json};
 
-use super::{KEPT, KEYS, Nodes, options, with_disk, with_limits, write};
+use super::{KEPT, KEYS, MANY, Nodes, options, with_disk, with_limits, write};
 use crate::support::{Rng, for_seeds};
 
 /// Writes new keys to `n0` until it rejects one, and returns how many it has accepted.
@@ -20,7 +20,7 @@ fn fill(nodes: &mut Nodes) -> usize {
 fn a_restarted_node_accepts_all_keys_while_a_member_is_down() {
     let options = with_disk(options(Strategy::Rumor));
     let mut nodes = Nodes::new(3, options);
-    nodes.churn(0, 0..100);
+    nodes.churn(0, 0..MANY);
     nodes.settle();
 
     nodes.cluster.crash(2);
@@ -35,7 +35,7 @@ fn a_restarted_node_accepts_all_keys_while_a_member_is_down() {
 fn a_node_without_the_option_opens_the_log_of_a_full_store() {
     let mut options = with_disk(options(Strategy::Rumor));
     let mut nodes = Nodes::new(1, options);
-    nodes.churn(0, 0..100);
+    nodes.churn(0, 0..MANY);
     assert_eq!(fill(&mut nodes), KEYS);
 
     options.keeps_tombstones = false;
@@ -74,20 +74,41 @@ fn a_full_store_repeats_a_purged_deletion_for_a_peer_that_has_missed_it() {
 }
 
 #[test]
-fn the_error_of_a_full_store_names_its_tombstones_only_if_they_matter() {
-    let names_tombstones = |deletions: usize| {
-        let mut nodes = Nodes::new(2, options(Strategy::Rumor));
-        nodes.cluster.crash(1);
-        nodes.churn(0, 0..deletions as i64);
-        fill(&mut nodes);
+fn tombstones_are_evicted_only_when_a_write_needs_their_space() {
+    let mut nodes = Nodes::new(2, options(Strategy::Rumor));
+    nodes.write(0, -1, 1);
+    nodes.settle();
+    nodes.cluster.partition(&[1]);
 
-        let reply = nodes.ask(0, json!({"type": "write", "key": "new", "value": 1}));
-        reply["text"].as_str().unwrap().contains("start or remove any member")
-    };
+    nodes.delete(0, -1);
+    nodes.churn(0, 1..(KEPT + KEYS) as i64);
+    assert_eq!(nodes.tombstones()[0], KEPT + KEYS);
+    assert_eq!(nodes.member(0).store().map.room(), KEYS);
 
-    assert!(!names_tombstones(KEPT));
-    assert!(!names_tombstones(3 * KEYS));
-    assert!(names_tombstones(4 * KEYS + KEYS / 4));
+    assert_eq!(fill(&mut nodes), KEYS);
+    assert_eq!(nodes.tombstones()[0], KEPT, "evicting more would not help");
+
+    nodes.cluster.heal();
+    nodes.settle();
+    assert!(nodes.cluster.is_converged());
+    assert_eq!([0, 1].map(|at| nodes.read(at, -1)), [None; 2]);
+}
+
+#[test]
+fn a_node_leaves_only_once_its_evicted_deletions_have_reached_a_member() {
+    let mut nodes = Nodes::new(2, options(Strategy::Rumor));
+    nodes.write(0, -1, 1);
+    nodes.settle();
+    nodes.cluster.partition(&[1]);
+    nodes.delete(0, -1);
+    nodes.churn(0, 0..(KEPT + KEYS) as i64);
+
+    nodes.cluster.with(0, |node, now| node.member_mut().unwrap().leave(now)).unwrap();
+    nodes.cluster.heal();
+    nodes.settle();
+
+    assert_eq!(nodes.member(1).members().count(), 1);
+    assert_eq!(nodes.read(1, -1), None);
 }
 
 /// A write, a deletion or a transaction. Keys and values have many lengths, so that either capacity can be the limit.

@@ -114,7 +114,7 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
             }
 
             let [opaque, packed, _] = replicas.each_ref().map(|it| &it.store.map);
-            let summary = |map: &LwwMap<Heap>| (map.used(), map.room(), map.tombstones(), map.len());
+            let summary = |map: &LwwMap<Heap>| (map.used(), map.free_keys(), map.tombstones(), map.len());
             assert_eq!(summary(opaque), summary(packed), "seed {seed}, step {step}");
             if step % 500 == 499 {
                 let expected = sent(&replicas[0]);
