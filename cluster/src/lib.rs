@@ -78,8 +78,8 @@
 //! remains an unreachable member.
 //!
 //! **Restarts.** Reads return the contents of the disk immediately. The node is ready once it has caught up with the
-//! members that it reaches, or after 30 s if it reaches none; its data may then be stale. A node that has seeds and no
-//! data returns [`Error::NotJoined`] until it has caught up.
+//! members that it reaches, or after 30 s if it reaches none; its data may then be stale. For a node that has seeds and no
+//! data, [`Builder::start`] returns only once it has caught up.
 //!
 //! **Shutdown.** [`Node::stop`] and [`Node::leave`] are graceful. Dropping the last handle is like a crash. If one of the
 //! node's tasks fails, the node stops, and [`Node::stopped`] resolves.

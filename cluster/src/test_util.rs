@@ -105,7 +105,9 @@ impl Network {
     pub async fn start<const N: usize>(&self, names: [&str; N]) -> [Node; N] {
         let mut nodes = Vec::new();
         for name in names {
-            nodes.push(self.builder(name).start().await.unwrap_or_else(|why| panic!("cannot start {name}: {why}")));
+            nodes.push(
+                self.builder(name).start_empty().await.unwrap_or_else(|why| panic!("cannot start {name}: {why}")),
+            );
         }
         for node in &nodes {
             node.joined(TIMEOUT).await.unwrap_or_else(|why| panic!("{} failed to join: {why}", node.name()));

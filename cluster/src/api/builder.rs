@@ -19,6 +19,9 @@ use crate::task;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 use crate::transport::quic::Quic;
 
+/// How long [`Builder::start`] waits for the cluster's data.
+const DATA_TIMEOUT: Duration = Duration::from_secs(60);
+
 pub(crate) type Starting<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + Sync>>;
 
 /// Starts a node on something other than the real network.
@@ -271,25 +274,37 @@ impl Builder {
         max_payload_bytes(bytes: usize) = "MAX_PAYLOAD_BYTES";
     }
 
-    /// Starts the node: loads its data and binds its port. Use [`Node::joined`] to wait for the cluster. Requires a tokio
-    /// runtime with the time and I/O drivers.
+    /// Starts the node: loads its data and binds its port. A node that has seeds and no data also fetches the cluster's,
+    /// so that no read misses it. Requires a tokio runtime with the time and I/O drivers.
+    ///
+    /// The first seed starts a new cluster if no member answers. Nodes that wait for each other, as with
+    /// [`expect_members`](Self::expect_members), therefore have to be started concurrently.
     ///
     /// Dropping this future leaves no node running. A read of the data directory that has begun still runs to its end,
     /// and keeps the directory locked until then.
     ///
     /// # Errors
     /// [`Error::Options`] describes the invalid option, or why the port or the data directory cannot be used.
+    /// [`Error::NotJoined`] if a node without data has not caught up after 60 s, with the members that it has contacted
+    /// and the outcome of each attempt. That node is stopped.
     #[cfg_attr(
         not(any(feature = "ring", feature = "aws-lc-rs", feature = "test-util")),
         deprecated = "this fails without a TLS provider; enable the feature `ring` or `aws-lc-rs` of rumormill-cluster"
     )]
     pub async fn start(self) -> Result<Node, Error> {
-        self.boxed_start().await
+        self.boxed_start(Some(DATA_TIMEOUT)).await
+    }
+
+    /// Like [`Builder::start`], for the tests of a node that has not joined yet.
+    #[cfg(feature = "test-util")]
+    #[doc(hidden)]
+    pub async fn start_empty(self) -> Result<Node, Error> {
+        self.boxed_start(None).await
     }
 
     /// Every crate that awaits an `async fn` compiles its body. Behind `dyn`, the node is compiled once, here.
     #[inline(never)]
-    fn boxed_start(self) -> Starting<Node> {
+    fn boxed_start(self, data_timeout: Option<Duration>) -> Starting<Node> {
         Box::pin(async move {
             if tokio::runtime::Handle::try_current().is_err() {
                 return Err(invalid("a node must be started inside a tokio runtime"));
@@ -302,7 +317,12 @@ impl Builder {
                 Some(launcher) => launcher.launch(config).instrument(span).await,
                 None => launch_on_quic(&self.settings, config).instrument(span).await,
             };
-            supervisor.map(Node::new)
+
+            let node = Node::new(supervisor?);
+            if let Some(limit) = data_timeout {
+                node.wait_for_data(limit).await?;
+            }
+            Ok(node)
         })
     }
 }

@@ -12,7 +12,6 @@ use crate::error::Error;
 use crate::handle::Handle;
 use crate::keyspace::Subscription;
 use crate::replica::Op;
-use crate::status::Status;
 use crate::supervisor::Supervisor;
 
 /// A counter that all members share. Concurrent additions are never lost or counted twice.
@@ -90,8 +89,7 @@ impl Counter {
         PendingWrite::submit(self.node.handle(), Op::CounterDelete { name: Arc::clone(&self.name) })
     }
 
-    /// Reports the current total, and then each new total. On a node that has started without data, it starts once the
-    /// node has [caught up](crate::Node::joined).
+    /// Reports the current total, and then each new total.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -109,8 +107,7 @@ impl Counter {
     #[must_use]
     pub fn watch(&self) -> Watch<i64> {
         let handle = self.node.handle().clone();
-        let status = handle.status().clone();
-        Watch::new(Totals { changed: handle.index().watch_counter(&self.name), handle, status, reported: None })
+        Watch::new(Totals { changed: handle.index().watch_counter(&self.name), handle, reported: None })
     }
 }
 
@@ -122,17 +119,12 @@ impl Debug for Counter {
 
 struct Totals {
     handle: Handle,
-    status: Status,
     changed: Subscription<Notify>,
     reported: Option<i64>,
 }
 
 impl Source<i64> for Totals {
     async fn next(&mut self) -> Result<i64, Error> {
-        while self.status.why_empty().is_some() {
-            self.status.changed().await?;
-        }
-
         loop {
             let total = total(&self.handle, self.changed.name());
             if self.reported != Some(total) {

@@ -13,7 +13,7 @@ pub(super) type Next<T> = fn(&Index, &str, Bound<&str>) -> Option<(Arc<str>, Res
 
 /// An iterator over entries in key order. It is not a snapshot: each entry is read when it is requested.
 ///
-/// On a node that has started without data and has not caught up yet, the only item is [`Error::NotJoined`].
+/// While the node fetches its data again after a failover, the only item is [`Error::NotJoined`].
 pub struct Iter<T> {
     handle: Handle,
     collection: Arc<str>,

@@ -107,8 +107,8 @@ impl Key {
     /// it changes meanwhile, the node pauses other requests and copies it again.
     ///
     /// # Errors
-    /// The node has stopped, [does not answer](Error::Busy), or has started without data and has
-    /// [not caught up](Error::NotJoined) yet. This applies to all reads.
+    /// The node has stopped, [does not answer](Error::Busy), or is [fetching its data
+    /// again](Error::NotJoined). This applies to all reads.
     pub async fn value(&self) -> Result<Option<Value>, Error> {
         check_readable(self.node.handle()).await?;
         self.node.handle().touch(self.key.as_str());

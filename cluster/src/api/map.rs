@@ -228,8 +228,8 @@ impl<V: DeserializeOwned> Map<V> {
     ///
     /// # Errors
     /// [`Error::Serde`] if the value has another type, for example because a newer version of your program wrote it,
-    /// or because it is binary, a hash or a set, which [`key`](Self::key) reads. [`Error::NotJoined`] if the node has
-    /// started without data and has not [caught up](crate::Node::joined) yet.
+    /// or because it is binary, a hash or a set, which [`key`](Self::key) reads. [`Error::NotJoined`] while the node
+    /// fetches its data again after a failover.
     pub fn get(&self, key: &str) -> Result<Option<V>, Error> {
         self.lookup(key)?.map(|value| read(key, &value)).transpose()
     }

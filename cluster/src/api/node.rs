@@ -197,10 +197,8 @@ impl Node {
 
     /// Waits until the node has caught up with the members that it reaches.
     ///
-    /// Until then, a node that restarts with its disk reads what that has. On a node that has seeds and starts without
-    /// data, reads fail with [`Error::NotJoined`], and so do writes that depend on the stored value, such as increments.
-    /// Methods that cannot fail, such as [`Map::len`], [`Set::contains`] and [`Counter::get`], return what has arrived
-    /// so far. Other writes succeed as soon as the cluster has admitted the node as a member.
+    /// Until then, a node that restarts with its disk reads what that has. One without data has caught up already when
+    /// [`Builder::start`](crate::Builder::start) returns it.
     ///
     /// The node may still be connecting to other members when this returns. For about a second, [`members`](Self::members)
     /// can therefore show most of them as not ready.
@@ -221,13 +219,31 @@ impl Node {
             }
 
             // The deadline has passed. Report what the node still waits for.
-            status.joined().map_err(|why| match why {
-                NotReady::TooFewMembers { expected } => Error::NotJoined(format!(
-                    "`expect_members` wants {expected} members, but fewer have been connected since the start"
-                )),
-                why => Error::NotJoined(why.to_string()),
-            })
+            status.joined().map_err(not_joined)
         }
+    }
+
+    /// Waits until a node that has started without data has the cluster's.
+    pub(super) async fn wait_for_data(&self, limit: Duration) -> Result<(), Error> {
+        let mut status = self.handle().status().clone();
+        if status.why_empty().is_none() {
+            return Ok(());
+        }
+
+        // The program cannot declare that it is warming up before it has the node.
+        self.set_ready(false);
+        let has_data = self.handle().until(deadline_after(limit), status.wait_for_data()).await;
+
+        if let Some(has_data) = has_data {
+            has_data?;
+        } else if let Some(why) = status.why_empty() {
+            // A stop frees the port and the directory before it returns, so the caller can start again.
+            let error = status.joined().map_or_else(not_joined, |()| Error::NotJoined(why));
+            let _ = self.stop().await;
+            return Err(error);
+        }
+        self.set_ready(true);
+        Ok(())
     }
 
     /// Declares whether your program accepts requests. The default is `true`, so requests may arrive as soon as the
@@ -326,4 +342,13 @@ impl Source<Vec<Member>> for MemberChanges {
             self.status.changed().await?;
         }
     }
+}
+
+fn not_joined(why: NotReady) -> Error {
+    Error::NotJoined(match why {
+        NotReady::TooFewMembers { expected } => {
+            format!("`expect_members` wants {expected} members, but fewer have been connected since the start")
+        }
+        why => why.to_string(),
+    })
 }

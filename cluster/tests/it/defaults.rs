@@ -18,9 +18,56 @@ async fn a_new_instance_never_reports_a_stored_key_as_missing() {
     let network = Network::new();
     let [first] = network.start(["first"]).await;
     first.map::<bool>("banned").insert("eve", &true).await.unwrap();
+    first.set_of::<String>("revoked").insert("token").await.unwrap();
+    first.counter("seats").add(100).await.unwrap();
     network.set_latency(LATENCY);
 
     let second = network.builder("second").start().await.unwrap();
+
+    let banned = second.map::<bool>("banned");
+    assert_eq!((banned.contains_key("eve"), banned.len()), (true, 1));
+    assert!(second.set_of::<String>("revoked").contains("token"));
+    assert_eq!(second.counter("seats").get(), 100);
+    second.joined(MINUTE).await.unwrap();
+    assert!(second.is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_that_cannot_get_the_data_fails_with_the_cause_and_can_be_repeated() {
+    let network = Network::new();
+    let [first] = network.start(["first"]).await;
+    first.counter("seats").add(100).await.unwrap();
+    network.cut_off(&first);
+
+    let started = Instant::now();
+    let refused = network.builder("second").start().await;
+    assert_matches!(refused, Err(Error::NotJoined(why)) if why.contains("it asks first"));
+    assert_eq!(started.elapsed().as_secs(), 60);
+
+    network.heal(&first);
+    let second = network.builder("second").start().await.unwrap();
+    assert_eq!(second.counter("seats").get(), 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn instances_that_expect_each_other_start_concurrently() {
+    let network = Network::new();
+    let start = |name| network.builder(name).expect_members(3).start();
+
+    let (one, two, three) = tokio::try_join!(start("one"), start("two"), start("three")).unwrap();
+
+    network.settled().await;
+    assert!([one, two, three].iter().all(|node| node.members().len() == 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_reads_that_can_fail_do_so_while_a_node_is_without_its_data() {
+    let network = Network::new();
+    let [first] = network.start(["first"]).await;
+    first.map::<bool>("banned").insert("eve", &true).await.unwrap();
+    network.set_latency(LATENCY);
+
+    let second = network.builder("second").start_empty().await.unwrap();
     let banned = second.map::<bool>("banned");
     let key = banned.key("eve");
 

@@ -195,7 +195,7 @@ async fn a_task_that_fails_stops_its_node() {
     let network = Network::new();
     let [one] = network.start(["one"]).await;
 
-    let _two = network.builder("two").start().await.unwrap();
+    let _two = network.builder("two").start_empty().await.unwrap();
     timeout(MINUTE, one.stopped()).await.unwrap();
 
     for outcome in [one.map::<u8>("map").insert("key", &1).await, one.stop().await] {

@@ -156,7 +156,7 @@ async fn an_unjoined_node_rejects_writes_and_lists_its_seeds() {
     let network = Network::new();
     let [one] = network.start(["one"]).await;
     network.cut_off(&one);
-    let two = network.builder("two").start().await.unwrap();
+    let two = network.builder("two").start_empty().await.unwrap();
 
     let why = two.map::<u64>("numbers").insert("a", &1).await.unwrap_err();
     assert!(matches!(why, Error::NotJoined(_)) && why.nothing_changed(), "{why}");
@@ -168,7 +168,7 @@ async fn an_unjoined_node_rejects_writes_and_lists_its_seeds() {
     two.joined(MINUTE).await.unwrap();
     two.map::<u64>("numbers").insert("a", &1).await.unwrap();
 
-    let three = network.builder("three").expect_members(4).start().await.unwrap();
+    let three = network.builder("three").expect_members(4).start_empty().await.unwrap();
     let why = three.joined(MINUTE).await.unwrap_err().to_string();
     assert!(why.contains("`expect_members` wants 4"), "{why}");
 }
@@ -377,7 +377,7 @@ async fn counters_and_sets_replicate_without_losing_additions() {
     // Additions made before the node has joined wait in memory.
     network.cut_off(&one);
     network.cut_off(&two);
-    let three = network.builder("three").start().await.unwrap();
+    let three = network.builder("three").start_empty().await.unwrap();
     let early = three.counter("requests").add(-3_005);
     assert_matches!(early.await, Err(Error::Unconfirmed { copies: 0, .. }));
 

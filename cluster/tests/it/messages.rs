@@ -40,13 +40,11 @@ async fn errors_and_log_lines_name_builder_options_and_no_flags() {
     let (log, errors) = logged(async {
         let network = Network::new();
         let _one = network.builder("one").cluster_name("a").max_nodes(2).start().await.unwrap();
-        let two = network.builder("two").cluster_name("a").max_nodes(2).expect_members(3).start().await.unwrap();
+        let two = network.builder("two").cluster_name("a").max_nodes(2).expect_members(3).start_empty().await.unwrap();
         let mut errors = vec![two.joined(MINUTE).await.unwrap_err()];
 
         for (name, cluster) in [("three", "a"), ("four", "b")] {
-            let refused = network.builder(name).cluster_name(cluster).start().await.unwrap();
-            errors.push(refused.joined(MINUTE / 6).await.unwrap_err());
-            network.kill(&refused);
+            errors.push(network.builder(name).cluster_name(cluster).start().await.unwrap_err());
         }
 
         network.set_latency(MINUTE);

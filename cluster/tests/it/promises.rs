@@ -167,7 +167,7 @@ async fn a_majority_counts_the_members_or_the_expected_ones() {
     assert_matches!(write(&three).await, Err(Error::Unconfirmed { copies: 1, .. }));
 
     // A majority of seven is four, and only three members are reachable.
-    let four = network.builder("four").expect_members(7).start().await.unwrap();
+    let four = network.builder("four").expect_members(7).start_empty().await.unwrap();
     sleep(MINUTE).await;
     write(&two).await.unwrap();
     assert_matches!(write(&four).await, Err(Error::Unconfirmed { copies: 3, .. }));

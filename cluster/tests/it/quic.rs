@@ -101,7 +101,7 @@ async fn nodes_with_key_files_admit_only_the_listed_peers() {
     let with_key = |name, peer: &String| on_quic(name, any_port()).key_file(folder.path().join(name)).peers([peer]);
     let one = joined(with_key("one", &two_key)).await;
     let seed = [format!("one@{}", one.local_addr())];
-    let three = with_key("three", &one_key).join(&seed).start().await.unwrap();
+    let three = with_key("three", &one_key).join(&seed).start_empty().await.unwrap();
     let two = joined(with_key("two", &one_key).join(&seed)).await;
 
     two.map::<u8>("map").insert("key", &1).copies(2).await.unwrap();
@@ -138,7 +138,8 @@ async fn forward(socket: &UdpSocket, server: SocketAddr, client: SocketAddr) {
 async fn a_silent_connection_is_given_up_within_six_seconds() {
     let link = UdpSocket::bind(any_port()).await.unwrap();
     let one = joined(on_quic("one", any_port())).await;
-    let two = on_quic("two", any_port()).join([format!("one@{}", link.local_addr().unwrap())]).start().await.unwrap();
+    let two =
+        on_quic("two", any_port()).join([format!("one@{}", link.local_addr().unwrap())]).start_empty().await.unwrap();
 
     // The link forwards for a minute, and then falls silent.
     let _ = timeout(MINUTE, forward(&link, one.local_addr(), two.local_addr())).await;

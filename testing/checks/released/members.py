@@ -93,6 +93,9 @@ class LibraryMember(Program):
         variables = {f"RUMORMILL_{option.upper()}": value for option, value in options.items() if value}
         super().__init__(name, [programs / "checks/library"], variables)
 
+    def join(self) -> None:
+        """Returns immediately, because the program answers only once its peers have started."""
+
     def wait_until_ready(self) -> None:
         self.do(type="joined")
 
