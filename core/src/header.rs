@@ -14,6 +14,10 @@ pub struct Header<'a> {
     pub ranked: bool,
     /// `ranks`: the sender reads JSON lines that name rows by rank. A ranked line implies that.
     pub reads_ranks: bool,
+    /// `notes`: the sender has the plain map, and reads the remaining times of entries.
+    pub reads_notes: bool,
+    /// Whether a compact message of the plain map may have such notes. Only its recipient is known to read them.
+    pub has_notes: bool,
     /// `inc`: the sender's incarnation.
     pub incarnation: u64,
     /// Present in the messages of the keyspace.

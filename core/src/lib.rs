@@ -77,7 +77,7 @@
 //!    all complete batches to [`Node::recover`]. Each batch names the oldest one still needed; reserve enough space for
 //!    [`Member::compact_log`] even after repeated power cuts. `rumormill-store` and `rumormill-device` do all this.
 //!    Write all due batches before you poll messages, because the node confirms only what it has saved.
-//! 6. After a start without a wall clock, run the loop until [`Member::may_overwrite`] before any change. An earlier
+//! 6. After a start, run the loop until [`Member::may_overwrite`] before any change. An earlier
 //!    change that could be lost gets [`UpdateError::NotCaughtUp`].
 //! 7. To shut down, run the loop until [`Member::may_power_down`], which waits for each member that stays on, or until
 //!    your own timeout. A server on the heap whose peers all stay on can wait for [`Member::is_handed_over`] instead,

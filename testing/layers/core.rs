@@ -36,7 +36,7 @@ const PROTOCOL_PARTS: &[(&str, &str)] = &[
     ("keyspace::engine", "engine"),
     ("keyspace::node", "node"),
     ("plain::map", "replicated"),
-    ("plain::rounds", "gossip"),
+    ("plain::deadlines", "replicated"),
     ("plain::engine", "engine"),
 ];
 

@@ -10,6 +10,8 @@
 const MAX_PLAUSIBLE_SKEW_US: u64 = 100 * 365 * 86_400 * 1_000_000;
 /// If the wall clock jumps back by more than this, its earlier time is assumed wrong and timestamps jump back too.
 const RESET_THRESHOLD_US: u64 = 60_000_000;
+/// A wall clock before this time, the start of 2023, has not been set. Clock chips start at 1970, 2000 or the like.
+const WALL_CLOCK_MIN_US: u64 = 1_672_531_200_000_000;
 /// The timestamps that a raised clock can issue before it has to be raised again.
 const RAISED_SLACK_US: u64 = 1_000_000;
 
@@ -47,6 +49,13 @@ impl HybridClock {
     /// The wall clock that was set last.
     pub(crate) const fn wall_us(&self) -> Option<u64> {
         self.wall_us
+    }
+
+    /// Whether a reading of the wall clock can order a write: it has been set, and is not behind a known timestamp by
+    /// more than the allowed skew.
+    pub(crate) fn is_plausible(&self, wall_us: Option<u64>) -> bool {
+        let known_us = self.last_us.max(self.seen_us).saturating_sub(self.max_ahead_us);
+        wall_us >= Some(known_us.max(WALL_CLOCK_MIN_US))
     }
 
     /// The largest timestamp that this clock has issued or accepted.

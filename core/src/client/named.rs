@@ -16,6 +16,12 @@ pub(super) const NAMES: &[&str] =
 /// The request that [`read_set`] handles.
 pub(super) const SET_READ: &str = "set_read";
 
+/// The error for a removal that would miss what it should cancel.
+const NOT_CAUGHT_UP: Problem = Problem::Own {
+    code: Problem::TEMPORARILY_UNAVAILABLE,
+    text: "this node has not received its peers' data since its start; nothing was removed, so retry",
+};
+
 /// `set_read_ok`, for the set whose name is the payload. The elements themselves may not fit there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Answer;
@@ -51,6 +57,14 @@ pub(super) fn handle<S: Application>(
     }
 
     let (operation, reply_type) = parse_write(name, request, for_name, for_value)?;
+    let is_removal = matches!(
+        operation,
+        Operation::CounterDelete { .. } | Operation::SetDelete { .. } | Operation::SetRemove { .. }
+    );
+    if is_removal && !cx.engine.may_remove(cx.now.at) {
+        return Err(RequestError(NOT_CAUGHT_UP));
+    }
+
     let executed = execute(cx.engine, operation, scratch, cx.now.at).map_err(|error| RequestError(error.problem))?;
 
     cx.reply(reply_type, |fields| match operation {

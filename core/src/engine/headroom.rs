@@ -62,7 +62,7 @@ impl<S: Product> Engine<S> {
     fn try_grow_tables(&mut self, headroom: Headroom) -> bool {
         // The map comes last, so that it never has a slot that the other tables cannot track.
         let slots = self.limits.keys + headroom.keys;
-        self.plain.expiry.as_deref_mut().is_none_or(|expiry| expiry.try_grow(slots))
+        self.plain.expiry.as_deref_mut().is_none_or(|expiry| expiry.deadlines.try_grow(slots))
             && self.replica.store.map.try_grow(&self.limits, headroom)
     }
 }

@@ -6,8 +6,9 @@
 //!   addition then survives without bringing back what its writer had counted before. A part whose offset covers its
 //!   last write is *spent*. The keyspace hides and frees such a pair, and the plain map deletes it
 //!   (`plain/engine/spent.rs`).
-//! - An offset would be wrong for a key that starts from 0 again. In the plain map, only a part whose key has a
-//!   generation gets one, because its writer never reuses that key. The parts of boards and their gateways have none.
+//! - An offset would be wrong for a key that starts from 0 again. A writer on the heap therefore begins a new
+//!   *generation* of its key. Boards and their gateways have no space for that: they continue the key, and delete its
+//!   offset together with it.
 
 use super::Engine;
 use crate::causality::RowRefused;
@@ -30,7 +31,7 @@ enum Writer {
 
 /// A copy of an entry of a counter or set.
 pub(crate) struct EntryCopy {
-    pub(super) key: KeyText,
+    pub(crate) key: KeyText,
     value: i64,
     stamp_us: u64,
 }
@@ -77,6 +78,7 @@ impl<S: Product> Engine<S> {
             }
             self.open_keyspace_part(name, now)?
         } else {
+            self.free_spent_parts_of_board(now);
             self.open_plain_part(name)?
         };
 
@@ -89,7 +91,10 @@ impl<S: Product> Engine<S> {
     /// Adds to the counter part with this key.
     pub(crate) fn add_to_part(&mut self, key: &str, delta: i64, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let key = Value::Text(key);
-        let counted = self.replica.latest_with_staged(key).and_then(|(value, _)| value).map_or(0, integer);
+        let value = |key: Value<'_>| self.replica.latest_with_staged(key).and_then(|(value, _)| value).map(integer);
+        // A new part continues from an offset that has outlived its predecessor, or the counter would be negative.
+        let offset = || value(Value::Text(&counterpart(key).filter(|_| !self.uses_keyspace())?));
+        let counted = value(key).or_else(offset).unwrap_or(0);
         let total = counted.checked_add(delta).ok_or(WriteError::Overflow)?;
 
         self.change(&Change::Write { key, value: Value::Int(total) }, now)
@@ -266,6 +271,10 @@ impl<S: Product> Engine<S> {
     /// Removes a counter, a set or an element as this node sees it, including this node's writes that still wait for
     /// the disk. Returns the last change; `None` if there was nothing to remove.
     pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
+        if matches!(named, Named::Counter(_)) {
+            self.free_spent_parts_of_board(now);
+        }
+
         let every_slot = |_: &Self, _| true;
         let mut last = self.remove_stored(named, now, every_slot)?;
 
@@ -315,10 +324,10 @@ impl<S: Product> Engine<S> {
     /// Cancels one write, and no later write of its key.
     fn remove_seen(&mut self, seen: &EntryCopy, writer: Writer, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let key = Value::Text(&seen.key);
-        let Some(offset) = counterpart(key).filter(|_| S::ADJUSTABLE) else { return self.delete_seen(seen, now) };
+        let Some(offset) = counterpart(key) else { return self.delete_seen(seen, now) };
         let offset = Value::Text(&offset);
 
-        let needs_offset = self.uses_keyspace() || (writer == Writer::Other && has_generation(key));
+        let needs_offset = self.uses_keyspace() || writer == Writer::Other;
         if needs_offset {
             let entry = LwwMap::<S>::write(offset, Value::Int(seen.value), seen.stamp_us);
             match self.change(&Change::Entry(entry), now) {
@@ -331,7 +340,13 @@ impl<S: Product> Engine<S> {
         let accepted = self.delete_seen(seen, now)?;
         // A staged deletion has not advanced the generation yet, and the next addition must not reuse the key.
         self.replica.store.map.advance_part_generation();
-        Ok(accepted)
+        if needs_offset || has_generation(key) {
+            return Ok(accepted);
+        }
+
+        // This key starts from 0 again, so the offset of a concurrent reset must lose. A full store cannot ensure that.
+        let barrier = self.change(&Change::Entry(LwwMap::<S>::delete(offset, seen.stamp_us)), now);
+        Ok(barrier.ok().flatten().or(accepted))
     }
 
     /// Deletes a key with the timestamp of the write that was seen.

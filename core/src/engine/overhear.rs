@@ -23,9 +23,10 @@ impl<S: Product> Engine<S> {
             return Err(Stranger);
         };
 
-        // With the keyspace, the entries that a node may receive depend on its check-in with the sender.
+        // With the keyspace, the entries that a node may receive depend on its check-in with the sender. Notes are
+        // meant for the recipient.
         let uses_keyspace = self.uses_keyspace() || message.header.level.is_some();
-        if uses_keyspace {
+        if uses_keyspace || message.header.has_notes {
             return Ok(());
         }
 

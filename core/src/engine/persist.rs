@@ -23,10 +23,11 @@ impl<S: Product> Engine<S> {
             return Ok(None);
         }
 
-        let clocks = self.keyspace_clock_records(now);
+        let clocks = self.keyspace_clock_records(now).or_else(|| self.plain_clock_records(now));
+        let times = (clocks, self.plain.expiry.as_deref().map(|expiry| &expiry.deadlines));
         let Some(journal) = self.journal.as_deref_mut() else { return Ok(None) };
         let transactions = self.keyspace.as_deref().map_or(&[][..], KeyspaceState::large_keyspace_transactions);
-        let batch = journal.write(&mut self.replica, (incarnation, epoch), clocks, transactions, now.at, sink);
+        let batch = journal.write(&mut self.replica, (incarnation, epoch), times, transactions, now.at, sink);
         self.stats.sink_full += u64::from(batch.is_err());
         batch.map(Some)
     }

@@ -1,29 +1,36 @@
 //! Decides which local changes a node could lose because it has just started: see
-//! [`UpdateError::NotCaughtUp`](crate::UpdateError::NotCaughtUp). Requests of clients are not checked, because the
-//! programs that serve them have a wall clock, and number their starts.
+//! [`UpdateError::NotCaughtUp`](crate::UpdateError::NotCaughtUp). The programs that serve clients have a wall clock and
+//! number their starts, so the only requests at risk are removals, which cancel what the node has seen.
 
 use super::Engine;
 use crate::gossip::Reached;
 use crate::replicated::{Change, LwwMap, Product, Replicated};
-use crate::time::Now;
+use crate::storage::Part as _;
+use crate::time::{Instant, Now};
+
+/// For this long after a start without data, a removal needs the data of all peers, because the first to answer may
+/// have restarted too. One is enough afterwards, so that a member that stays down blocks nothing.
+const ALL_PEERS_WAIT_MS: u64 = 2_000;
 
 /// What a node may have forgotten in its start, until it has caught up with its peers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartRisk {
     None,
-    /// Without a wall clock, its timestamps may be below those of older values.
-    Clock,
+    /// It may be missing older values. Without a plausible wall clock, its timestamps may be below theirs.
+    Values,
     /// An earlier start may have used the same dots, so peers would take any change for one that they have.
     Incarnation,
 }
 
-/// How a change depends on its timestamp.
+/// How a change depends on what the node has received.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// The change merges with all others.
     Merge,
     Write,
     Delete,
+    /// Cancels the additions to a named counter or set that the node has seen.
+    Remove,
 }
 
 impl Effect {
@@ -55,7 +62,7 @@ impl<S: Product> Engine<S> {
         } else if is_first || !Self::HAS_MAP {
             StartRisk::None
         } else {
-            StartRisk::Clock
+            StartRisk::Values
         }
     }
 
@@ -74,6 +81,9 @@ impl<S: Product> Engine<S> {
         if self.start_risk == StartRisk::Incarnation {
             return true;
         }
+        if effect == Effect::Remove {
+            return self.gossip.is_restarting() || (self.journal.is_none() && self.may_miss_values());
+        }
         if effect == Effect::Merge || !self.may_be_behind_in_time(now) {
             return false;
         }
@@ -87,19 +97,47 @@ impl<S: Product> Engine<S> {
         !is_reordered_later && !is_partitioned
     }
 
+    /// Whether a node without a disk would refuse some change.
+    pub(crate) fn is_at_risk(&self) -> bool {
+        self.start_risk == StartRisk::Incarnation || self.may_miss_values()
+    }
+
+    /// Whether a removal from a named counter or set would cancel what the cluster had at this node's start. If not,
+    /// asks the peers for it. O(peers) until that holds.
+    pub(crate) fn may_remove(&mut self, now: Instant) -> bool {
+        let Some(since) = self.empty_since.as_deref().copied() else { return true };
+
+        let is_overdue = now.ms_since(since) >= ALL_PEERS_WAIT_MS;
+        let has_all = self.is_settled() || self.peers().all(|peer| self.has_caught_up(peer));
+        let has_data = has_all || (is_overdue && self.peers().any(|peer| self.has_caught_up(peer)));
+        if has_data {
+            self.empty_since = None;
+        } else {
+            self.gossip.ask_all();
+        }
+        has_data
+    }
+
+    /// Records whether this node starts without its data.
+    pub(crate) fn set_empty_since(&mut self, since: Option<Instant>) {
+        self.empty_since = since.and_then(S::Chosen::new);
+    }
+
     /// Called when polling ends. The timestamps of the peers that were reached have advanced this node's clock.
     #[inline(always)]
-    pub(crate) fn end_clock_risk(&mut self, reached: Reached) {
-        if Self::HAS_MAP && self.start_risk == StartRisk::Clock && !matches!(reached, Reached::Nobody) {
+    pub(crate) fn end_risk_of_values(&mut self, reached: Reached) {
+        if Self::HAS_MAP && self.start_risk == StartRisk::Values && !matches!(reached, Reached::Nobody) {
             self.start_risk = StartRisk::None;
         }
     }
 
     #[inline(always)]
     fn may_be_behind_in_time(&self, now: Now) -> bool {
-        Self::HAS_MAP
-            && self.start_risk == StartRisk::Clock
-            && now.wall_us.is_none()
-            && !self.gossip.has_any_equal_report()
+        self.may_miss_values() && !self.replica.causality.clock.is_plausible(now.wall_us)
+    }
+
+    #[inline(always)]
+    fn may_miss_values(&self) -> bool {
+        Self::HAS_MAP && self.start_risk == StartRisk::Values && !self.gossip.has_any_complete_report()
     }
 }

@@ -1,11 +1,12 @@
 //! Writes the next batch of the log.
 
 use super::places::Places;
-use super::record::Writer;
-use super::{Batch, Clocks, InFlight, Incarnation, Journal, version};
+use super::record::{Writer, version};
+use super::{Batch, Clocks, InFlight, Incarnation, Journal};
 use crate::causality::{Causality, Range, RowId, Rows};
 use crate::keyspace::journal as keyspace;
 use crate::output::{Sink, SinkFull};
+use crate::plain::deadlines::Deadlines;
 use crate::replicated::{Product, Replica};
 use crate::storage::Buf as _;
 use crate::time::Instant;
@@ -21,7 +22,7 @@ struct Written {
 
 impl<S: Product> Journal<S> {
     /// Writes the next batch: the incarnation if it is new, the local changes, and as much unsaved state as fits.
-    /// `clocks` are present with the keyspace. The bounds of each local one of the `transactions` follow its
+    /// `clocks` are present if the log has deadlines, and `deadlines` with the plain map on the heap. The bounds of each local one of the `transactions` follow its
     /// changes, and a checkpoint ends with the bounds of all. O(batch length + non-dormant rows).
     ///
     /// # Errors
@@ -30,7 +31,7 @@ impl<S: Product> Journal<S> {
         &mut self,
         replica: &mut Replica<S>,
         (incarnation, epoch): (u64, u64),
-        clocks: Option<Clocks>,
+        (clocks, deadlines): (Option<Clocks>, Option<&Deadlines<S>>),
         transactions: &[Range],
         now: Instant,
         sink: &mut W,
@@ -59,8 +60,8 @@ impl<S: Product> Journal<S> {
             writer.packed_purge_record(&self.purged);
         }
 
-        let has_all_new_entries = self.write_new_entries(&mut writer, replica);
-        let is_complete = self.write_state(&mut writer, replica);
+        let has_all_new_entries = self.write_new_entries(&mut writer, replica, deadlines);
+        let is_complete = self.write_state(&mut writer, replica, deadlines);
 
         let may_write_changes = !self.waits_for_peers_at(now);
         if may_write_changes {
@@ -132,7 +133,7 @@ impl<S: Product> Journal<S> {
     ) {
         if self.next_batch_starts_checkpoint() {
             let members = &replica.causality.members;
-            let version = version(replica.store.map.uses_keyspace());
+            let version = version(replica.store.map.uses_keyspace(), S::ADJUSTABLE && clocks.is_some());
             writer.cluster(version, members.id(members.me()), members.listed(), members.all().take(members.listed()));
 
             self.places = Places::of(replica);
@@ -177,12 +178,17 @@ impl<S: Product> Journal<S> {
 
     /// During a checkpoint, writes the entries that the older batches are missing too, if the driver saves on demand.
     /// Returns true if none remain.
-    fn write_new_entries<W: Sink>(&mut self, writer: &mut Writer<'_, W>, replica: &Replica<S>) -> bool {
+    fn write_new_entries<W: Sink>(
+        &mut self,
+        writer: &mut Writer<'_, W>,
+        replica: &Replica<S>,
+        deadlines: Option<&Deadlines<S>>,
+    ) -> bool {
         let Some(logged) = self.demand.as_deref_mut().and_then(|demand| demand.logged.take()) else { return false };
 
         // `write_state` continues from `saved`, so the vector of the whole log takes its place for this call.
         let checkpointed = core::mem::replace(&mut self.saved, logged);
-        let is_complete = self.write_state(writer, replica);
+        let is_complete = self.write_state(writer, replica, deadlines);
         let logged = core::mem::replace(&mut self.saved, checkpointed);
         if let Some(demand) = self.demand.as_deref_mut() {
             demand.logged = Some(logged);
@@ -191,7 +197,12 @@ impl<S: Product> Journal<S> {
     }
 
     /// Writes unsaved entries row by row, until they take `batch_bytes`. Returns true if none remain.
-    fn write_state<W: Sink>(&mut self, writer: &mut Writer<'_, W>, replica: &Replica<S>) -> bool {
+    fn write_state<W: Sink>(
+        &mut self,
+        writer: &mut Writer<'_, W>,
+        replica: &Replica<S>,
+        deadlines: Option<&Deadlines<S>>,
+    ) -> bool {
         if !self.has_unsaved_state() {
             return true;
         }
@@ -200,7 +211,7 @@ impl<S: Product> Journal<S> {
         let Replica { causality, store, .. } = replica;
         for (id, row) in causality.rows.awake(self.may_miss_dormant(&causality.rows)) {
             let unsaved = Range { row: id, after: self.saved_up_to(id), last: u64::MAX };
-            let Written { last, is_complete } = self.write_row(writer, replica, unsaved, max_bytes);
+            let Written { last, is_complete } = self.write_row(writer, replica, deadlines, unsaved, max_bytes);
             if store.map.uses_keyspace() && last > unsaved.after {
                 // An entry must never be recovered without its dot: once deleted, it could be accepted again.
                 self.write_marks(writer, causality, id, last);
@@ -221,6 +232,7 @@ impl<S: Product> Journal<S> {
         &self,
         writer: &mut Writer<'_, W>,
         replica: &Replica<S>,
+        deadlines: Option<&Deadlines<S>>,
         range: Range,
         max_bytes: usize,
     ) -> Written {
@@ -230,7 +242,13 @@ impl<S: Product> Journal<S> {
             && let Some(holes) = map.keyspace_holes()
         {
             for (hole, anchor) in map.keyspace_holes_within(range).flat_map(|hole| holes.split_at_anchors(hole)) {
-                let written = self.write_entries(writer, replica, Range { after, last: hole.last, ..range }, max_bytes);
+                let written = self.write_entries(
+                    writer,
+                    replica,
+                    deadlines,
+                    Range { after, last: hole.last, ..range },
+                    max_bytes,
+                );
                 if !written.is_complete || writer.written() >= max_bytes {
                     return Written { last: written.last, is_complete: false };
                 }
@@ -240,7 +258,7 @@ impl<S: Product> Journal<S> {
             }
         }
 
-        self.write_entries(writer, replica, Range { after, ..range }, max_bytes)
+        self.write_entries(writer, replica, deadlines, Range { after, ..range }, max_bytes)
     }
 
     /// Writes the entries in `range` until the batch reaches `max_bytes`.
@@ -248,6 +266,7 @@ impl<S: Product> Journal<S> {
         &self,
         writer: &mut Writer<'_, W>,
         replica: &Replica<S>,
+        deadlines: Option<&Deadlines<S>>,
         range: Range,
         max_bytes: usize,
     ) -> Written {
@@ -274,7 +293,8 @@ impl<S: Product> Journal<S> {
                 writer.skip(seq - last - 1);
             }
 
-            if let Some(deadline_us) = deadline_us {
+            let plain_deadline_us = || deadlines.filter(|_| S::ADJUSTABLE)?.logged_us(&replica.store.map, &entry);
+            if let Some(deadline_us) = deadline_us.or_else(plain_deadline_us) {
                 writer.deadline(deadline_us);
             }
             writer.entry(&entry);

@@ -26,7 +26,9 @@ use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
 
 use places::Places;
-pub(crate) use record::{Clock, Clocks, Entries, Ids, Incarnation, KEYSPACE_VERSION, PLAIN_VERSION, RowName, version};
+pub(crate) use record::{
+    Clock, Clocks, Entries, Ids, Incarnation, KEYSPACE_VERSION, PLAIN_VERSION, RowName, TIMED_PLAIN_VERSION,
+};
 pub use record::{Record, Records};
 
 /// Maximum delay before a peer's change is written, in milliseconds. A local change causes an earlier write.
@@ -277,9 +279,14 @@ impl<S: Storage> Journal<S> {
         self.unchecked_until.is_some()
     }
 
+    /// When the wait of [`Journal::wait_for_peers`] times out, if that is after `now`.
+    pub(crate) fn waits_for_peers_until(&self, now: Instant) -> Option<Instant> {
+        self.unchecked_until.filter(|until| now < *until)
+    }
+
     /// Like [`Journal::waits_for_peers`], but false once the wait has timed out.
     pub(crate) fn waits_for_peers_at(&self, now: Instant) -> bool {
-        self.unchecked_until.is_some_and(|until| now < until)
+        self.waits_for_peers_until(now).is_some()
     }
 
     /// Shortens the wait after a peer has reported which of this node's dots it has.

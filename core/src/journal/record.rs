@@ -12,10 +12,16 @@ pub(crate) const PLAIN_VERSION: u64 = 1;
 /// The record version of the keyspace. Version 2, which it still reads, added clocks, deadlines and marks beyond the
 /// frontier. This one adds holes.
 pub(crate) const KEYSPACE_VERSION: u64 = 3;
+/// The record version of a plain map on the heap that has had a key with a TTL. It adds clocks and deadlines.
+pub(crate) const TIMED_PLAIN_VERSION: u64 = 4;
 
-/// The record version that a node writes, which is also the highest one that it reads.
-pub(crate) const fn version(uses_keyspace: bool) -> u64 {
-    if uses_keyspace { KEYSPACE_VERSION } else { PLAIN_VERSION }
+/// The record version that a node writes.
+pub(super) const fn version(uses_keyspace: bool, has_clocks: bool) -> u64 {
+    match (uses_keyspace, has_clocks) {
+        (true, _) => KEYSPACE_VERSION,
+        (false, true) => TIMED_PLAIN_VERSION,
+        (false, false) => PLAIN_VERSION,
+    }
 }
 
 /// The first byte of each record.
@@ -99,7 +105,7 @@ pub enum Record<'r> {
     Nodes(Ids<'r>),
     /// An incarnation started, or its clock advanced.
     Incarnation(Incarnation),
-    /// Part of every batch with the keyspace, before all entries.
+    /// Part of every batch from record version 2 on, before all entries.
     Clock(Clock),
     /// A dot beyond the frontier of its row was applied.
     Marked {

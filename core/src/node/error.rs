@@ -160,7 +160,8 @@ pub enum UpdateError {
     /// | a node that has | refuses | or until |
     /// |---|---|---|
     /// | no disk, and [`Config::incarnation`](crate::Config::incarnation) 0 | every change, because an earlier start may have used its number | all members have its state |
-    /// | restarted without a wall clock | writes and deletions of keys, because an older value could win | it has had the state of a peer |
+    /// | restarted without a wall clock, or with one that is before 2023 or behind its data | writes and deletions of keys, because an older value could win | it has caught up with a peer |
+    /// | restarted without a disk | removals from named counters and sets, which cancel only what it has seen | the same |
     ///
     /// In the second case, a diskless node with fixed storage accepts a write, withholds it until it has heard its
     /// peers, and orders it after their values. Such a node, and one with a disk, refuse nothing once a wait has had no

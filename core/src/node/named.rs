@@ -17,7 +17,7 @@ impl<S: Application> Member<S> {
     /// # Errors
     /// As [`Member::update`].
     pub fn add_to_counter(&mut self, now: Now, name: &str, delta: i64) -> Result<Option<Dot>, UpdateError> {
-        self.change_named(now, &Named::Counter(name), |member, now| {
+        self.change_named(now, &Named::Counter(name), Effect::Merge, |member, now| {
             member.engine.add_to_counter(name, delta, now).map(|(accepted, _)| accepted)
         })
     }
@@ -29,16 +29,15 @@ impl<S: Application> Member<S> {
         self.engine.counter(name)
     }
 
-    /// Resets a counter. Additions that are concurrent with the reset survive alone. If the reset or such an addition
-    /// is made on fixed storage or in a full store, the addition also restores what its node had added before. So does
-    /// that of a node with the plain map that [keeps no tombstones](crate::Options::keeps_tombstones), such as a
-    /// gateway. Returns the dot of the last change, or `None` if there was nothing to delete.
+    /// Resets a counter. Additions that are concurrent with the reset survive alone. The reset takes a key for each other
+    /// node that has added, until that node frees both of its keys; a board does so when it next adds to a counter or
+    /// resets one. In a full store, a concurrent addition also restores what its node had added before. Returns the dot
+    /// of the last change, or `None` if there was nothing to delete.
     ///
     /// # Errors
     /// As [`Member::update`]. The counter may be partly deleted.
     pub fn delete_counter(&mut self, now: Now, name: &str) -> Result<Option<Dot>, UpdateError> {
-        let named = Named::Counter(name);
-        self.change_named(now, &named, |member, now| member.engine.delete_named(&named, now))
+        self.remove_named(now, &Named::Counter(name))
     }
 
     /// Adds an element to a set. The addition wins over a concurrent removal.
@@ -46,7 +45,8 @@ impl<S: Application> Member<S> {
     /// # Errors
     /// As [`Member::update`].
     pub fn insert_into_set(&mut self, now: Now, set: &str, element: &str) -> Result<Option<Dot>, UpdateError> {
-        self.change_named(now, &Named::Element { set, element }, |member, now| member.engine.insert(set, element, now))
+        let named = Named::Element { set, element };
+        self.change_named(now, &named, Effect::Merge, |member, now| member.engine.insert(set, element, now))
     }
 
     /// Removes an element from a set, cancelling the additions that this node has seen. Returns `None` if the element
@@ -55,8 +55,7 @@ impl<S: Application> Member<S> {
     /// # Errors
     /// As [`Member::update`]. Some of the additions may have been cancelled.
     pub fn remove_from_set(&mut self, now: Now, set: &str, element: &str) -> Result<Option<Dot>, UpdateError> {
-        let named = Named::Element { set, element };
-        self.change_named(now, &named, |member, now| member.engine.delete_named(&named, now))
+        self.remove_named(now, &Named::Element { set, element })
     }
 
     /// Whether a set contains an element on this node. O(log keys) on the heap, O(keys) on fixed storage.
@@ -70,16 +69,14 @@ impl<S: Application> Member<S> {
     /// # Errors
     /// As [`Member::update`]. The set may be partly deleted.
     pub fn delete_set(&mut self, now: Now, set: &str) -> Result<Option<Dot>, UpdateError> {
-        let named = Named::Set(set);
-        self.change_named(now, &named, |member, now| member.engine.delete_named(&named, now))
+        self.remove_named(now, &Named::Set(set))
     }
 
     /// Writes a key that expires after `ttl_s` seconds unless it is written again. Readers that are unaware of TTLs see
     /// an ordinary key.
     ///
-    /// With the keyspace the TTL is a deadline on all nodes, and survives restarts. With the plain map each node counts
-    /// from the moment it received the write, and a restarted node subtracts the age that two wall clocks prove; the
-    /// key lasts up to half a second longer, or 2 to 6 seconds if its writer is down.
+    /// The deadline survives restarts on the heap. On fixed storage, a node counts from the moment it received the write.
+    /// With the plain map, the key lasts up to half a second longer, or 2 to 6 seconds if its writer is down.
     ///
     /// # Errors
     /// As [`Member::update`].
@@ -109,18 +106,22 @@ impl<S: Application> Member<S> {
         self.run_due_timers(now);
     }
 
+    fn remove_named(&mut self, now: Now, named: &Named<'_>) -> Result<Option<Dot>, UpdateError> {
+        self.change_named(now, named, Effect::Remove, |member, now| member.engine.delete_named(named, now))
+    }
+
     /// Like [`Member::apply_change`], but first validates the name.
     fn change_named(
         &mut self,
         now: Now,
         named: &Named<'_>,
+        effect: Effect,
         change: impl FnOnce(&mut Self, Instant) -> Result<Option<Accepted>, WriteError>,
     ) -> Result<Option<Dot>, UpdateError> {
         if !named.is_allowed() {
             return Err(UpdateError::BadName { max_bytes: NAMES_BYTES_MAX });
         }
-        // The keys of a counter or set have one writer each, and a removal cancels only what it has seen.
-        self.apply_change(now, Effect::Merge, change)
+        self.apply_change(now, effect, change)
     }
 
     /// Runs `change` as one input of the node, and returns the dot that it made.

@@ -3,6 +3,7 @@
 use super::Member;
 use crate::client::Application;
 use crate::engine::{Engine, StartRisk};
+use crate::gossip::Turn;
 use crate::id::NodeIndex;
 use crate::time::{Instant, Now};
 
@@ -29,15 +30,25 @@ impl<S: Application> Member<S> {
     ///
     /// Wait for this before any change. A node that is behind may otherwise take a slot that its peers have already
     /// filled, after which their states can never become equal. Once this has returned true, no change gets
-    /// [`UpdateError::NotCaughtUp`](crate::UpdateError::NotCaughtUp). A node that relies on no other passes an empty list.
+    /// [`UpdateError::NotCaughtUp`](crate::UpdateError::NotCaughtUp), and none waits for a peer before it is logged.
+    ///
+    /// A node that relies on no other passes an empty list. Its disk then stands for its data. Without a disk, it waits
+    /// for any one peer, unless it would refuse no change anyway.
     #[must_use]
     pub fn may_overwrite(&mut self, now: Now, stay_on: &[&str]) -> bool {
         let has_matched_all = self.wait_for(now, stay_on, Self::has_matched);
-        let is_over = has_matched_all && !self.engine.gossip.is_restarting();
-        if is_over {
-            self.engine.start_risk = StartRisk::None;
+        let has_source = self.engine.journal.is_some() || self.lists_a_peer(stay_on);
+        let has_data = has_matched_all && (has_source || self.wait_for_any_peer(now));
+        if !has_data || self.engine.gossip.is_restarting() {
+            return false;
         }
-        is_over
+        self.engine.start_risk = StartRisk::None;
+
+        let log_waits_until = self.engine.journal.as_deref().and_then(|journal| journal.waits_for_peers_until(now.at));
+        if let Some(until) = log_waits_until {
+            self.engine.gossip.wait_until(until);
+        }
+        log_waits_until.is_none()
     }
 
     /// Whether this node can lose power without losing a change: the members in `stay_on` have all changes that it has
@@ -58,7 +69,7 @@ impl<S: Application> Member<S> {
                 journal.flush(now.at);
                 journal.has_whole_state()
             }
-            None => stay_on.iter().any(|id| *id != self.id(self.me())),
+            None => self.lists_a_peer(stay_on),
         };
 
         is_confirmed && is_kept && self.engine.replica.staged() == 0
@@ -115,7 +126,7 @@ impl<S: Application> Member<S> {
             return stay_on.iter().all(|id| self.index_of_listed(id).is_some());
         };
 
-        let turn = self.engine.gossip.advance_wait(heard_at, self.engine.replica.sum().short(), now.at);
+        let turn = self.advance_wait(heard_at, now);
         if turn.asks {
             for id in stay_on {
                 if let Some(member) = awaited(self, id) {
@@ -128,6 +139,33 @@ impl<S: Application> Member<S> {
             gossip.skip_sleepers(|peer| stay_on.contains(&replica.causality.members.id(peer)));
         }
         false
+    }
+
+    /// Returns whether this node is past the risks of its start, or has matched a peer. Otherwise asks the peer that it
+    /// has heard last, or all. O(members).
+    fn wait_for_any_peer(&mut self, now: Now) -> bool {
+        if !self.engine.is_at_risk() || self.engine.peers().any(|peer| self.has_matched(peer)) {
+            return true;
+        }
+
+        let heard = self.engine.peers().filter_map(|peer| Some((self.engine.gossip.last_heard(peer).1?, peer)));
+        let nearest = heard.max_by_key(|(heard_at, _)| *heard_at);
+        let turn = self.advance_wait(nearest.map(|(heard_at, _)| heard_at), now);
+        if turn.asks
+            && let Some((_, peer)) = nearest
+        {
+            self.engine.gossip.ask_awaited(peer);
+        }
+        false
+    }
+
+    fn advance_wait(&mut self, heard_at: Option<Instant>, now: Now) -> Turn {
+        let Engine { gossip, replica, start_risk, .. } = &mut self.engine;
+        let turn = gossip.advance_wait(heard_at, replica.sum().short(), now.at);
+        if turn.asks && heard_at.is_some() && *start_risk == StartRisk::Incarnation {
+            gossip.bump_if_unnumbered(now.at);
+        }
+        turn
     }
 
     /// After a start, a node withholds its changes until its peers have reported its earlier ones. The members in
@@ -149,6 +187,10 @@ impl<S: Application> Member<S> {
                 None => engine.end_restart(engine.gossip.reached(), now.at),
             }
         }
+    }
+
+    fn lists_a_peer(&self, ids: &[&str]) -> bool {
+        ids.iter().any(|id| *id != self.id(self.me()))
     }
 
     fn is_true_of_all(&self, ids: &[&str], condition: impl Fn(NodeIndex) -> bool) -> bool {

@@ -13,6 +13,11 @@ impl<S: Storage> LwwMap<S> {
         Self::IS_THERE && !self.uses_keyspace() && self.watermark.stamp_us > 0
     }
 
+    /// Where [`LwwMap::queued_tombstone`] begins.
+    pub(crate) const fn oldest_tombstone_slot(&self) -> u32 {
+        self.tombstones.first
+    }
+
     #[doc(hidden)]
     /// The number of tombstones whose dots no digest of this node shows. O(tombstones). The plain map only.
     #[must_use]
@@ -83,7 +88,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Called before a peer's entry is merged while this node's only immune row is tentative. A write in that row must
     /// beat those of the node's earlier incarnations, although a node without a wall clock has restarted its timestamps.
-    /// Without a wall clock, it must also beat those of other nodes, none of which can have seen it.
+    /// Without a plausible one, it must also beat those of other nodes, none of which can have seen it.
     pub(crate) fn keep_tentative_write(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) {
         if !Self::IS_THERE || !<Self as Replicated<S>>::owns(entry.tag) {
             return;
@@ -95,7 +100,8 @@ impl<S: Storage> LwwMap<S> {
 
         let is_from_this_node = causality.rows.get(dot.row).node == causality.members.me();
         // A tombstone may stand for an expiry or for the removal of an element, which a later write has to beat.
-        let is_unordered_write = causality.clock.wall_us().is_none() && !slot.is_tombstone();
+        let clock = &causality.clock;
+        let is_unordered_write = !clock.is_plausible(clock.wall_us()) && !slot.is_tombstone();
         let must_win = causality.rows.is_immune(slot.row()) && (is_from_this_node || is_unordered_write);
         if must_win && slot.stamp_us <= stamp_us {
             self.restamp(causality, at, stamp_us.saturating_add(1));

@@ -47,6 +47,7 @@ const ALL: &str = ":all";
 const REFUSES: &str = ", \"refuses\": ";
 const FLOOR: &str = ", \"floor\": ";
 const RANKS: &str = ", \"ranks\": true";
+const NOTES: &str = ", \"notes\": true";
 const LIVES: &str = ", \"lives\": {";
 const DIGEST: &str = ", \"digest\": {";
 const OLD: &str = ", \"old\": {}";
@@ -126,6 +127,9 @@ impl Header<'_> {
         self.encode_floor(out, until);
         if self.reads_ranks && !self.ranked && out.written() + RANKS.len() <= until {
             out.str(RANKS);
+        }
+        if self.reads_notes && out.written() + NOTES.len() <= until {
+            out.str(NOTES);
         }
     }
 

@@ -72,6 +72,7 @@ names! {
         Agree = "agree",
         Lives = "lives",
         Ranks = "ranks",
+        Notes = "notes",
         Refuses = "refuses",
         GcWatermark = "floor",
         Digest = "digest",

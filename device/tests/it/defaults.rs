@@ -74,6 +74,47 @@ fn a_sensor_whose_gateway_is_down_counts_immediately_and_writes_once_it_has_give
     assert_eq!(field.device(GATEWAY).member().store().counter.value(), 1);
 }
 
+#[test]
+fn a_clock_that_is_behind_the_log_counts_as_none() {
+    const DAY_US: i64 = 86_400_000_000;
+    let mut field = field();
+    field.radio.set_clock(SENSOR, Some(0));
+    field.start(SENSOR);
+    update(&mut field, SENSOR, write(KEY, 1)).unwrap();
+    field.radio.run_for_ms(MINUTE_MS);
+
+    field.radio.set_clock(SENSOR, Some(-DAY_US));
+    field.start(SENSOR);
+
+    assert_eq!(update(&mut field, SENSOR, write(KEY, 2)), Err(UpdateError::NotCaughtUp));
+}
+
+#[test]
+fn an_addition_after_the_wait_survives_an_immediate_power_cut() {
+    const WAKINGS: usize = 100;
+    const NEIGHBOUR: usize = 2;
+    let mut field: Field<Door, Flash, BUFFER> =
+        Field::new((0..3).map(|_| Flash::new(4)), Config::default(), links(0.2), 0);
+    field.start(GATEWAY);
+    field.start(NEIGHBOUR);
+
+    for waking in 0..WAKINGS {
+        if waking % 4 == 0 {
+            field.start_independent(SENSOR);
+        } else {
+            field.wake(SENSOR).unwrap();
+        }
+        field.wait(SENSOR, 10 * MINUTE_MS);
+        update(&mut field, SENSOR, Change::Add(1)).unwrap();
+        field.radio.crash(SENSOR);
+        field.radio.run_for_ms(1_000);
+    }
+
+    field.start(SENSOR);
+    field.radio.run_for_ms(10 * MINUTE_MS);
+    assert_eq!(field.device(GATEWAY).member().store().counter.value(), WAKINGS as i128);
+}
+
 /// Starts a board with blank flash, and returns its first frame, which has `code`.
 fn first_frame_after_erase(code: &str) -> Vec<u8> {
     let now = Now::monotonic_ms(0);

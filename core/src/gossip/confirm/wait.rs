@@ -13,6 +13,8 @@ use crate::time::Instant;
 
 /// A member counts as out of range after this many requests if it was never heard, and after twice as many otherwise.
 const DIRECT_REQUESTS: u8 = 2;
+/// A node in incarnation 0 takes a number once it has asked a member in range this often.
+const UNNUMBERED_REQUESTS_MAX: u8 = 4;
 
 /// The requests of the current wait.
 #[derive(Clone, Copy, Debug)]
@@ -24,11 +26,13 @@ pub(in crate::gossip) struct Wait {
     asked_with: u32,
     /// The number of requests since the last progress.
     requests: u8,
+    /// The number of requests to members in range that this node has made in incarnation 0.
+    unnumbered_requests: u8,
 }
 
 impl Wait {
     pub(in crate::gossip) const NONE: Self =
-        Self { asked_at: Instant::ZERO, retry_at: Instant::ZERO, asked_with: 0, requests: 0 };
+        Self { asked_at: Instant::ZERO, retry_at: Instant::ZERO, asked_with: 0, requests: 0, unnumbered_requests: 0 };
 }
 
 /// What one call of a wait does.
@@ -62,7 +66,8 @@ impl<S: Storage> Gossip<S> {
             // Sensors that wait for the same gateway would otherwise keep colliding on a shared channel.
             let pause_ms = retry_pause_ms(requests);
             let pause_ms = if is_direct { pause_ms } else { self.shared.jittered(pause_ms) };
-            self.wait = Wait { asked_at: now, retry_at: now.plus_ms(pause_ms), asked_with: state, requests };
+            self.wait =
+                Wait { asked_at: now, retry_at: now.plus_ms(pause_ms), asked_with: state, requests, ..self.wait };
 
             if heard_at.is_none() && requests == DIRECT_REQUESTS + 1 {
                 // Look for a neighbour, which also makes up for the discarded messages.
@@ -76,6 +81,24 @@ impl<S: Storage> Gossip<S> {
         self.shared.timers.set(Timer::Wait, self.wait.retry_at);
         debug_assert!(self.wait.retry_at >= now, "a wait that is not over has a timer ahead");
         Turn { asks, is_direct }
+    }
+
+    /// Counts a request to members in range, and leaves incarnation 0 if they keep this node waiting. A peer that knows
+    /// an earlier start by that number sees no restart, and omits all that the earlier start has confirmed.
+    pub(crate) fn bump_if_unnumbered(&mut self, now: Instant) {
+        if self.incarnation() != 0 {
+            return;
+        }
+
+        self.wait.unnumbered_requests = self.wait.unnumbered_requests.saturating_add(1);
+        if self.wait.unnumbered_requests == UNNUMBERED_REQUESTS_MAX {
+            self.schedule_incarnation_above(0, now);
+        }
+    }
+
+    /// Makes the program repeat its call at this time.
+    pub(crate) fn wait_until(&mut self, until: Instant) {
+        self.shared.timers.set(Timer::Wait, until);
     }
 
     /// Whether the members that the program is waiting for count as out of range, even if they were heard before.

@@ -7,7 +7,6 @@ use crate::engine::receive::Reading;
 use crate::engine::send::MESSAGE_ENTRIES_MAX;
 use crate::gossip::DotRange;
 use crate::replicated::{LwwMap, Outcome, Product};
-use crate::wire::Item;
 use crate::wire::gossip::{Lists, Note};
 
 /// What the notes of a chunk have stated about its next skip.
@@ -45,17 +44,8 @@ impl ChunkSize {
 }
 
 impl<'m, L: Lists<'m>> Reading<'_, 'm, L> {
-    /// Decodes an item as a note. A note describes the items after it, and has no dot.
     #[inline(always)]
-    pub(crate) fn keyspace_note<S: Product>(&self, item: &Item<'_>) -> Option<Note> {
-        match item {
-            Item::Entry(raw) if self.uses_keyspace::<S>() => Note::of(raw),
-            _ => None,
-        }
-    }
-
-    #[inline(always)]
-    pub(crate) fn record_keyspace_note(&mut self, note: Note, skip_notes: &mut SkipNotes) {
+    pub(crate) fn record_note(&mut self, note: Note, skip_notes: &mut SkipNotes) {
         match note {
             Note::Remaining(ms) => self.remaining_ms = Some(ms),
             Note::Horizon(last) => skip_notes.horizon = last,

@@ -1,16 +1,16 @@
 //! Key expiry with the plain map, where an expired key is deleted like any other key.
 //!
-//! Each node measures the TTL on its monotonic clock from the moment it saw the write. After a restart, `age.rs` can
-//! shorten that. The writer deletes the key first. The other nodes follow one at a time, starting a second later. The
-//! deletion has the timestamp of the expired write, so a late deletion cannot remove a renewed key.
+//! Each node keeps its own deadlines (`plain/deadlines.rs`). The writer deletes the key first. The other nodes follow one
+//! at a time, starting a second later. The deletion has the timestamp of the expired write, so a late deletion cannot
+//! remove a renewed key.
 
-use super::age::Evidence;
 use super::spent::Remains;
-use crate::causality::RowId;
+use super::uptime::ClockLog;
 use crate::engine::Engine;
 use crate::id::{NodeIndex, Value};
-use crate::replicated::{Change, Expiring, LwwMap, Product, Replica};
-use crate::storage::{Buf, Limits, Scratch as _, Storage, Text};
+use crate::plain::deadlines::{Deadlines, NEVER};
+use crate::replicated::{Change, LwwMap, Product, Replica};
+use crate::storage::{Limits, Part as _, Scratch as _, Storage, Text};
 use crate::time::{Instant, Now};
 
 /// Minimum interval between scans for new writes. A key may expire late by up to twice this interval.
@@ -24,33 +24,25 @@ const STAGGER_MS: u64 = 200;
 const STAGGER_RANK_MAX: u32 = 20;
 /// Delay before retrying a deletion that was rejected or is waiting for the disk.
 const DELETE_RETRY_INTERVAL_MS: u64 = 1_000;
+/// The pause between two attempts to confirm the downtime.
+const DOWNTIME_RETRY_INTERVAL_MS: u64 = 1_000;
 /// Maximum number of keys deleted per call.
 const DELETE_BATCH_SIZE: usize = 1_000;
-
-const NEVER: Instant = Instant::from_micros(u64::MAX);
-
-/// A slot of the store as of the last scan.
-#[derive(Clone, Copy, Debug)]
-struct ScannedSlot {
-    stamp_us: u64,
-    /// When to delete the key.
-    due: Instant,
-}
 
 /// Expiry deadlines for a member on fixed storage: see [`Member::expire`](crate::Member::expire). Uses 16 bytes per key
 /// of the storage. A member on the heap tracks deadlines itself.
 #[derive(Clone)]
 pub struct Expiry<S: Storage> {
-    seen: S::PerKey<ScannedSlot>,
-    /// The earliest deadline.
+    pub(crate) deadlines: Deadlines<S>,
+    /// When the next key is to be deleted.
     due: Instant,
     /// When the next scan is due; `None` if there are no new writes.
     next_scan: Option<Instant>,
     last_scan: Instant,
     /// The pause before a scan that waits for news of the members.
     rescan_ms: u64,
-    /// The time of the first scan, and the earliest time of day that the wall clock has since implied for it.
-    started: Option<(Instant, u64)>,
+    /// `None` on fixed storage.
+    pub(super) clock_log: Option<S::Chosen<ClockLog>>,
 }
 
 opaque_debug!(impl[S: Storage] Expiry<S>, "Expiry");
@@ -60,83 +52,24 @@ impl<S: Storage> Expiry<S> {
     #[must_use]
     pub fn new(limits: &Limits) -> Self {
         Self {
-            seen: S::PerKey::with_limit(limits.keys),
+            deadlines: Deadlines::new(limits),
             due: NEVER,
             next_scan: None,
             last_scan: Instant::ZERO,
             rescan_ms: SCAN_INTERVAL_MS,
-            started: None,
+            clock_log: S::Chosen::new(ClockLog::NEW),
         }
     }
-}
 
-impl<S: Product> Expiry<S> {
-    /// Makes space for `slots` slots. Returns false if the memory is not available.
-    pub(crate) fn try_grow(&mut self, slots: usize) -> bool {
-        self.seen.try_grow(slots)
+    /// Whether the last scan has found a key with a TTL.
+    #[inline(always)]
+    pub(crate) fn has_deadlines(&self) -> bool {
+        self.due != NEVER
     }
 
     fn next_timeout(&self) -> Instant {
-        self.next_scan.unwrap_or(NEVER).min(self.due)
-    }
-
-    /// Computes deadlines for the keys written since the last scan. O(keys).
-    fn scan(&mut self, replica: &Replica<S>, now: Instant) {
-        self.due = NEVER;
-
-        for at in 0..replica.store.map.slots() {
-            let Some((row, stamp_us)) = replica.store.map.written(at) else { continue };
-            if self.seen.len() <= at as usize {
-                let Ok(()) = self.seen.push(ScannedSlot { stamp_us: 0, due: NEVER }) else { return };
-            }
-
-            let Some(seen) = self.seen.get_mut(at as usize) else { return };
-            if seen.stamp_us != stamp_us {
-                let value = replica.store.map.slot(at).and_then(|(_, value, _)| value);
-                let due = value.and_then(Expiring::of).map_or(NEVER, |expiring| {
-                    let node = replica.causality.rows.get(row).node;
-                    now.plus_ms(u64::from(expiring.ttl_s) * 1_000 + delete_delay_ms(replica, node))
-                });
-                *seen = ScannedSlot { stamp_us, due };
-            }
-            self.due = self.due.min(seen.due);
-        }
-    }
-
-    /// Brings forward the deadlines of the writes that are known to precede this process. Returns whether news of the
-    /// members could bring one further forward. O(keys), plus O(members) for each run of such writes in one row.
-    fn apply_ages(&mut self, engine: &Engine<S>, now: Instant) -> bool {
-        let replica = &engine.replica;
-        let Some(wall_us) = replica.causality.clock.wall_us() else { return false };
-        let (started_at, started_us) = self.started.unwrap_or((now, wall_us));
-        let elapsed_us = now.as_micros().saturating_sub(started_at.as_micros());
-
-        // A jump forward is ignored, because it would add to every age. A jump back moves the start too, or the writes
-        // after the jump would seem to precede this process, and to be as old as the jump is long.
-        let started_us = started_us.min(wall_us.saturating_sub(elapsed_us));
-        self.started = Some((started_at, started_us));
-        let clock_us = started_us.saturating_add(elapsed_us);
-
-        let mut may_learn_more = false;
-        let mut cached: Option<(RowId, Evidence)> = None;
-        let older = self.seen.iter_mut().zip(0..).filter(|(seen, _)| seen.due != NEVER && seen.stamp_us < started_us);
-        for (seen, at) in older {
-            let Some((row, _)) = replica.store.map.written(at) else { continue };
-            let Some(expiring) = replica.store.map.slot(at).and_then(|(_, value, _)| Expiring::of(value?)) else {
-                continue;
-            };
-            let of_row = cached.filter(|(cached_row, _)| *cached_row == row);
-            let (_, evidence) = of_row.unwrap_or_else(|| (row, engine.evidence_of_age(row, clock_us)));
-            cached = Some((row, evidence));
-
-            may_learn_more |= evidence.possible_us > evidence.proven_us.max(seen.stamp_us);
-            let Some(age_us) = evidence.proven_us.checked_sub(seen.stamp_us) else { continue };
-            let remaining_ms = (u64::from(expiring.ttl_s) * 1_000).saturating_sub(age_us / 1_000);
-            let delay_ms = delete_delay_ms(replica, replica.causality.rows.get(row).node);
-            seen.due = seen.due.min(now.plus_ms(remaining_ms + delay_ms));
-            self.due = self.due.min(seen.due);
-        }
-        may_learn_more
+        let log_due = self.clock_log.as_deref().filter(|_| self.has_deadlines()).map_or(NEVER, |log| log.due);
+        self.next_scan.unwrap_or(NEVER).min(self.due).min(log_due)
     }
 
     /// Schedules a scan, although there may be no new writes.
@@ -198,12 +131,27 @@ impl<S: Product> Engine<S> {
         }
 
         let Some(mut expiry) = self.plain.expiry.take() else { return };
-        self.expire_with(&mut expiry, now.at);
+        self.expire_and_log(&mut expiry, now.at);
         self.gossip.schedule_expiry(expiry.next_timeout());
         self.plain.expiry = Some(expiry);
 
         // A node without peers needs no tombstones.
         self.purge_tombstones();
+    }
+
+    /// Like [`Engine::expire_with`], and keeps the deadlines in the log.
+    fn expire_and_log(&mut self, expiry: &mut Expiry<S>, now: Instant) {
+        let Some(mut log) = expiry.clock_log.take() else { return };
+        let awaits_peers = self.credit_downtime(&mut expiry.deadlines, &mut log, now);
+        self.expire_with(expiry, now);
+
+        if expiry.has_deadlines() {
+            self.log_uptime(&mut expiry.deadlines, &mut log, now);
+            if awaits_peers {
+                expiry.next_scan.get_or_insert(now.plus_ms(DOWNTIME_RETRY_INTERVAL_MS));
+            }
+        }
+        expiry.clock_log = Some(log);
     }
 
     /// Scans for new writes and deletes expired keys. O(keys).
@@ -215,27 +163,28 @@ impl<S: Product> Engine<S> {
 
         expiry.next_scan = None;
         expiry.last_scan = now;
-        expiry.scan(&self.replica, now);
-        let may_learn_more = expiry.apply_ages(self, now);
-        let remains = if S::ADJUSTABLE { self.delete_spent_parts(now) } else { Remains::Nothing };
-        if remains == Remains::More {
-            expiry.next_scan = Some(now.plus_ms(1));
-        } else if may_learn_more || remains == Remains::Waiting {
-            expiry.schedule_rescan(now);
-        } else {
-            expiry.rescan_ms = SCAN_INTERVAL_MS;
-        }
-        if expiry.due > now {
-            return;
+        match if S::ADJUSTABLE { self.delete_spent_parts(now) } else { Remains::Nothing } {
+            Remains::More => expiry.next_scan = Some(now.plus_ms(1)),
+            Remains::Waiting => expiry.schedule_rescan(now),
+            Remains::Nothing => expiry.rescan_ms = SCAN_INTERVAL_MS,
         }
 
-        let due = expiry.seen.iter_mut().zip(0..).filter(|(seen, _)| seen.due <= now);
-        for (seen, at) in due.take(DELETE_BATCH_SIZE) {
-            let is_gone = self.delete_expired(at, seen.stamp_us, now);
-            seen.due = if is_gone { NEVER } else { now.plus_ms(DELETE_RETRY_INTERVAL_MS) };
-        }
+        expiry.due = NEVER;
+        let mut deletions_left = DELETE_BATCH_SIZE;
+        for at in 0..self.replica.store.map.slots() {
+            let Replica { causality, store, .. } = &self.replica;
+            let Some((row, stamp_us)) = store.map.written(at) else { continue };
+            let Some(deadline) = expiry.deadlines.update(&store.map, at, stamp_us, now) else { continue };
 
-        expiry.due = expiry.seen.iter().map(|seen| seen.due).min().unwrap_or(NEVER);
+            let mut due = deadline.at.plus_ms(delete_delay_ms(&self.replica, causality.rows.get(row).node));
+            if due <= now && deletions_left > 0 {
+                let is_gone = self.delete_expired(at, stamp_us, now);
+                deletions_left -= 1;
+                due = if is_gone { NEVER } else { now.plus_ms(DELETE_RETRY_INTERVAL_MS) };
+                deadline.at = due;
+            }
+            expiry.due = expiry.due.min(due);
+        }
     }
 
     /// Deletes the key in a slot if its value still has the timestamp `stamp_us`. Returns false if a retry is needed.

@@ -6,17 +6,17 @@
 //! | `kept` | what changes if the node keeps its newest tombstones |
 //! | `merge` | merges a peer's entry, and recognizes a write whose tombstone was purged |
 //! | `expiry` | deletes expired keys |
-//! | `age` | proves the age of a write with a TTL after a restart |
+//! | `uptime` | logs the clock of their deadlines, and measures the downtime |
 //! | `spent` | deletes the parts of named counters that were reset |
 //! | `restart` | lets a diskless board continue an earlier row |
 
-mod age;
 mod expiry;
 mod kept;
 mod merge;
 mod purge;
 mod restart;
 mod spent;
+mod uptime;
 
 use crate::storage::{Limits, Part as _, Storage};
 pub use expiry::Expiry;

@@ -102,7 +102,7 @@ impl<S: Product> Engine<S> {
             return;
         }
         self.gossip.end_restart();
-        self.end_clock_risk(reached);
+        self.end_risk_of_values(reached);
 
         let mut range = DotRange { row: tentative, from: 0, to: 0, source: None };
         match self.row_to_continue(tentative, reached) {

@@ -1,14 +1,14 @@
 //! Deletes the spent parts of named counters and their offsets, which the plain map cannot hide and free.
 //!
 //! A part may be deleted only once nobody can add to it, because an addition would outlive the deletion and bring back
-//! the whole count. Its writer knows that at once, because it never continues a part that has an offset. The last
-//! addition of an ended epoch, however, may be on any member. Such a part waits until all members agree: this node
-//! then has all that they had from the ended epochs.
+//! the whole count. Its writer knows that at once. The last addition of an ended epoch, however, may be on any member.
+//! Such a part waits until all members agree: this node then has all that they had from the ended epochs. The parts of
+//! boards and their gateways do not wait, because a fleet that sleeps may never agree, and has few keys.
 
 use crate::engine::Engine;
 use crate::engine::named::EntryCopy;
 use crate::id::Value;
-use crate::replicated::{Product, ReservedKey, counterpart, writer_node};
+use crate::replicated::{Product, ReservedKey, counterpart, has_generation, writer_node};
 use crate::time::Instant;
 
 /// Maximum number of offsets that one call deletes.
@@ -25,10 +25,17 @@ pub(super) enum Remains {
 }
 
 impl<S: Product> Engine<S> {
-    /// Deletes the spent parts for which this node is responsible, and the offsets that have no part. O(keys) if the map
-    /// has offsets.
+    /// Fixed storage has no timer for [`Engine::delete_spent_parts`], so its changes of counters call this. O(keys).
+    pub(crate) fn free_spent_parts_of_board(&mut self, now: Instant) {
+        if !S::ADJUSTABLE {
+            self.delete_spent_parts(now);
+        }
+    }
+
+    /// Deletes the spent parts for which this node is responsible, and the offsets that have no part. O(keys), unless a
+    /// map on the heap has no offsets.
     pub(super) fn delete_spent_parts(&mut self, now: Instant) -> Remains {
-        if !self.replica.store.map.has_offsets() {
+        if S::ADJUSTABLE && !self.replica.store.map.has_offsets() {
             return Remains::Nothing;
         }
         let has_converged = self.gossip.has_converged(self.replica.sum().short());
@@ -39,7 +46,9 @@ impl<S: Product> Engine<S> {
             let Some(offset) = self.obsolete_offset(at) else { continue };
             let map = &self.replica.store.map;
             let part = map.counterpart(at);
-            if !has_converged && !part.is_some_and(|part| self.is_in_own_row(part)) {
+            let is_of_board =
+                counterpart(Value::Text(&offset.key)).is_some_and(|key| !has_generation(Value::Text(&key)));
+            if !has_converged && !is_of_board && !part.is_some_and(|part| self.is_in_own_row(part)) {
                 remains = Remains::Waiting;
                 continue;
             }

@@ -38,9 +38,13 @@ mod flag {
     /// The GC round of versions up to 0.2, and its members. Both are only skipped.
     pub(super) const CUT: u32 = 1 << 12;
     pub(super) const REACHED: u32 = 1 << 14;
+    /// Without `CUT`, the bit of `REACHED` has this meaning. Versions up to 0.2 ignore it then.
+    pub(super) const READS_NOTES: u32 = REACHED;
     pub(super) const LEVEL: u32 = 1 << 15;
+    /// Versions up to 0.2 reject this flag, and so cannot overhear a note and take it for an entry.
+    pub(super) const HAS_NOTES: u32 = 1 << 16;
     /// All known flags. A message with any other flag comes from another version.
-    pub(super) const KNOWN: u32 = ((1 << 16) - 1) & !(1 << 13);
+    pub(super) const KNOWN: u32 = ((1 << 17) - 1) & !(1 << 13);
 }
 
 /// Codes that appear where a row name is expected.
@@ -266,7 +270,9 @@ fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
         (flag::REFUSES, header.refuses == Refuses::Something),
         (flag::NO_ROW, header.refuses == Refuses::Row),
         (flag::FLOOR, header.floor_us > 0),
+        (flag::READS_NOTES, header.reads_notes),
         (flag::LEVEL, header.level.is_some()),
+        (flag::HAS_NOTES, header.has_notes),
     ];
     conditions.iter().fold(0, |flags, (flag, is_set)| flags | if *is_set { *flag } else { 0 })
 }

@@ -1,4 +1,5 @@
-//! Notes: items of a chunk that annotate the items after them and take no dot. Only the keyspace has them.
+//! Notes: items of a chunk that annotate the items after them and take no dot. The plain map has only
+//! [`Note::Remaining`].
 
 use super::super::chunks::RawEntry;
 use crate::causality::{Arg, Entry};

@@ -200,6 +200,8 @@ impl<'a> Received<'a, Line<'a>> {
             header: Header {
                 ranked: is_ranked,
                 reads_ranks: is_ranked || flag(Key::Ranks),
+                reads_notes: flag(Key::Notes),
+                has_notes: false,
                 incarnation,
                 level,
                 control: ord.map(|ord| Control {

@@ -56,6 +56,8 @@ impl Owned {
             floor_us: self.floor_us,
             ranked: false,
             reads_ranks: false,
+            reads_notes: false,
+            has_notes: false,
             level: self.level,
             incarnation: self.incarnation,
             control: self.control,

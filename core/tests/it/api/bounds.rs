@@ -514,11 +514,10 @@ impl Net {
     fn add<S: Application + 'static>(&mut self, id: &str, config: Config) {
         let at = self.at(id);
         self.0.start(at, |seat| {
-            let joined = Member::<S>::join(reseeded(config), id, seat.ids(), seat.now);
-            let mut member = joined.expect("the configuration and member list are valid");
-            // The node relies on no other, so it accepts changes even in incarnation 0.
-            let _ = member.may_overwrite(seat.now, &[]);
-            Box::new(member)
+            // Incarnation 0 would refuse changes until the node has caught up.
+            let config = Config { incarnation: config.incarnation.max(1), ..reseeded(config) };
+            let joined = Member::<S>::join(config, id, seat.ids(), seat.now);
+            Box::new(joined.expect("the configuration and member list are valid"))
         });
     }
 

@@ -25,11 +25,10 @@ struct Bench {
 
 impl Bench {
     fn start(ids: &[&str], config: Config) -> Self {
-        let mut bench = Self::new(config);
+        // No peer runs, and incarnation 0 accepts no change without one.
+        let mut bench = Self::new(Config { incarnation: config.incarnation.max(1), ..config });
         let reply = bench.ask(&json!({"type": "init", "node_id": ids[0], "node_ids": ids}));
         assert_eq!(reply["type"], "init_ok");
-        // No peer runs, so the node relies on none.
-        assert!(bench.node.member_mut().unwrap().may_overwrite(bench.now, &[]));
         bench
     }
 

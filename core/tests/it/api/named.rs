@@ -290,13 +290,18 @@ fn random_run(seed: u64, strategy: Strategy) {
                         ReservedKey::Element { element: found, .. } => found == element,
                         _ => false,
                     };
-                    for stored in insertions(sim.node(node), is_of_element) {
+                    let seen = insertions(sim.node(node), is_of_element);
+                    let cancelled = match sim.with(node, |member, now| member.remove_from_set(now, "s", &element)) {
+                        Ok(_) => seen,
+                        Err(UpdateError::NotCaughtUp) => Vec::new(),
+                        Err(error) => panic!("{error}"),
+                    };
+                    for stored in cancelled {
                         for insertion in &mut added {
                             insertion.is_removed |=
                                 insertion.key == stored.key && insertion.stamp_us <= stored.stamp_us;
                         }
                     }
-                    sim.with(node, |member, now| member.remove_from_set(now, "s", &element)).unwrap();
                 }
                 _ => {
                     let side: Vec<usize> = (0..5).filter(|_| rng.chance(300)).collect();
@@ -351,7 +356,8 @@ fn a_renewed_key_stays_and_an_abandoned_one_expires() {
             (sim.now_us() - since_us) / 1_000
         };
 
-        // Clocks that are wrong by a year change nothing.
+        // Clocks that are wrong by a year change nothing, once the nodes have caught up after their start.
+        sim.fall_silent(60_000);
         sim.set_clock(0, Some(-31_536_000_000_000));
         sim.set_clock(1, Some(31_536_000_000_000));
         for _ in 0..40 {

@@ -271,7 +271,8 @@ struct Alone {
 impl Alone {
     fn new() -> Self {
         let now = Now { at: Instant::ZERO, wall_us: Some(rumormill_sim::EPOCH_US) };
-        let mut alone = Self { node: Node::new(config(Strategy::Rumor)).expect("the configuration is valid"), now };
+        let config = Config { incarnation: 1, ..config(Strategy::Rumor) };
+        let mut alone = Self { node: Node::new(config).expect("the configuration is valid"), now };
         let refused = alone.ask(r#""type": "scores""#);
         assert!(refused.starts_with(r#"{"type": "error", "code": 11, "text": "not initialised""#), "{refused}");
         let init = alone.ask(r#""type": "init", "node_id": "n1", "node_ids": ["n1", "n2"]"#);
@@ -350,7 +351,6 @@ fn an_entry_too_large_for_any_message_is_rejected_locally() {
     let mut alone = Alone::new();
     let now = alone.now;
     let member = alone.node.member_mut().expect("the node is initialized");
-    assert!(member.may_overwrite(now, &[]));
 
     let long = "x".repeat(25);
     let three = Entry::three(SCORE, [Arg::Text(&long[1..]); 3]);

@@ -57,9 +57,13 @@ impl<S: Application> Fleet<S> {
     }
 
     /// Runs until a call on the sensor returns true.
-    fn until(&mut self, mut is_done: impl FnMut(&mut Member<S>, Now) -> bool) {
+    fn until(&mut self, is_done: impl FnMut(&mut Member<S>, Now) -> bool) {
+        self.until_on(SENSOR, is_done);
+    }
+
+    fn until_on(&mut self, at: usize, mut is_done: impl FnMut(&mut Member<S>, Now) -> bool) {
         let end_us = self.radio.now_us() + 10 * MINUTE_MS * 1_000;
-        while !self.radio.with(SENSOR, |member, now| is_done(member, now)) {
+        while !self.radio.with(at, |member, now| is_done(member, now)) {
             self.radio.step(end_us).expect("the wait should end");
         }
     }
@@ -210,14 +214,76 @@ fn a_restart_refuses_only_what_depends_on_a_missing_wall_clock() {
 }
 
 #[test]
-fn a_cluster_of_one_and_a_member_that_relies_on_no_other_refuse_nothing() {
+fn a_wall_clock_that_was_never_set_counts_as_none() {
+    const YEAR_2000_US: u64 = 946_684_800_000_000;
+    let config = Config { incarnation: 2, ..Config::default() };
+    let mut sensor = Member::<Heap>::join(config, "sensor", IDS, START).unwrap();
+
+    let written = sensor.update(Now { wall_us: Some(YEAR_2000_US), ..START }, write(1));
+
+    assert_eq!(written, Err(UpdateError::NotCaughtUp));
+}
+
+fn assert_gateway_without_a_disk_loses_nothing<S: Application>(counts_boots: bool, seed: u64) {
+    let mut fleet = Fleet::<S>::new(3, loss(seed), seed);
+    fleet.start(SENSOR, 1);
+
+    for boot in 2..=6 {
+        fleet.update(SENSOR, write(boot)).unwrap();
+        fleet.radio.run_for_ms(MINUTE_MS);
+
+        fleet.start(GATEWAY, if counts_boots { boot } else { 0 });
+        assert!(!fleet.radio.with(GATEWAY, |gateway, now| gateway.may_overwrite(now, &[])));
+        assert_eq!(fleet.update(GATEWAY, Change::Delete { key: KEY }), Err(UpdateError::NotCaughtUp));
+
+        fleet.until_on(GATEWAY, |gateway, now| gateway.may_overwrite(now, &[]));
+        fleet.update(GATEWAY, Change::Delete { key: KEY }).unwrap();
+        fleet.update(GATEWAY, Change::Add(1)).unwrap();
+        fleet.radio.run_for_ms(10 * MINUTE_MS);
+
+        assert_eq!(fleet.value(SENSOR), None, "boot {boot}");
+        assert_eq!(fleet.radio.node(SENSOR).store().counter.value(), (boot - 1).into());
+    }
+}
+
+#[test]
+fn an_empty_list_makes_a_member_without_a_disk_wait_for_any_peer() {
+    for_seeds(sample(4), |seed| {
+        for counts_boots in [false, true] {
+            assert_gateway_without_a_disk_loses_nothing::<Heap>(counts_boots, seed);
+            assert_gateway_without_a_disk_loses_nothing::<Tiny>(counts_boots, seed);
+        }
+    });
+}
+
+#[test]
+fn a_board_that_has_only_read_catches_up_after_a_reset_although_a_member_sleeps() {
+    let mut fleet = Fleet::<Tiny>::new(3, 0.0, 0);
+
+    for reset in 0..5 {
+        let started_us = fleet.radio.now_us();
+        fleet.start(SENSOR, 0);
+        fleet.until(|sensor, now| sensor.may_overwrite(now, STAY_ON));
+        assert!(fleet.radio.now_us() - started_us < 10_000_000, "reset {reset}");
+        assert_eq!(fleet.value(SENSOR), fleet.value(GATEWAY));
+
+        for minute in 0..3 {
+            fleet.update(GATEWAY, Change::Write { key: Value::Int(minute), value: Value::Int(reset) }).unwrap();
+            fleet.update(GATEWAY, write(reset)).unwrap();
+            fleet.radio.run_for_ms(MINUTE_MS);
+        }
+    }
+}
+
+#[test]
+fn a_cluster_of_one_and_a_first_start_refuse_nothing() {
     for incarnation in [0, 2] {
         let config = Config { incarnation, ..Config::default() };
         let mut alone = Member::<Tiny>::join(config, "gateway", ["gateway"], START).unwrap();
-        let mut gateway = Member::<Tiny>::join(config, "gateway", IDS, START).unwrap();
-        assert!(gateway.may_overwrite(START, STAY_ON));
+        let mut gateway = Member::<Tiny>::join(Config { incarnation: 1, ..config }, "gateway", IDS, START).unwrap();
 
         for member in [&mut alone, &mut gateway] {
+            assert!(member.may_overwrite(START, STAY_ON));
             for change in [Change::Add(1), write(1), Change::Delete { key: KEY }] {
                 assert!(member.update(START, change).is_ok(), "{change:?} in incarnation {incarnation}");
             }

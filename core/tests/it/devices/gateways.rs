@@ -1,7 +1,8 @@
-//! A gateway on the heap, with the default options, never blocks its board with tombstones.
+//! A gateway on the heap, with the default options, never blocks its board with tombstones, and resets counters
+//! with it.
 
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
-use rumormill_core::{Change, Config, Member, Now, Value};
+use rumormill_core::{Change, Config, Member, Now, UpdateError, Value};
 
 use crate::support::limits;
 
@@ -17,16 +18,57 @@ struct Pair {
     ms: u64,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Side {
+    Gate,
+    Board,
+}
+
 fn at(ms: u64) -> Now {
     Now { wall_us: Some(START_US + 1_000 * ms), ..Now::monotonic_ms(ms) }
+}
+
+fn start_gate(keys: usize, incarnation: u64, now: Now) -> Member<Heap> {
+    let config = Config { incarnation, ..Config::default() };
+    let limits = Limits { keys, text_bytes: 64, ..limits(2) };
+    Member::join_with_limits(config, limits, "gate", IDS, now).unwrap()
 }
 
 impl Pair {
     /// Starts only the gateway, with a capacity of `keys`.
     fn new(keys: usize) -> Self {
-        let config = Config { incarnation: START_US, ..Config::default() };
-        let limits = Limits { keys, text_bytes: 64, ..limits(2) };
-        Self { gate: Member::join_with_limits(config, limits, "gate", IDS, at(0)).unwrap(), board: None, ms: 0 }
+        Self { gate: start_gate(keys, START_US, at(0)), board: None, ms: 0 }
+    }
+
+    /// Starts both members with the board's capacity, and lets them catch up.
+    fn with_board() -> Self {
+        // The key of a counter's part contains the incarnation, and has to fit the board's strings.
+        let mut pair = Self { gate: start_gate(KEYS, 1, at(0)), board: None, ms: 0 };
+        pair.start_board(1);
+        pair.run_for_5_s();
+        pair
+    }
+
+    fn add(&mut self, side: Side, name: &str, delta: i64) {
+        let now = self.now();
+        let added = match side {
+            Side::Gate => self.gate.add_to_counter(now, name, delta),
+            Side::Board => self.board.as_mut().unwrap().add_to_counter(now, name, delta),
+        };
+        added.unwrap();
+    }
+
+    fn reset(&mut self, side: Side, name: &str) {
+        let now = self.now();
+        let reset = match side {
+            Side::Gate => self.gate.delete_counter(now, name),
+            Side::Board => self.board.as_mut().unwrap().delete_counter(now, name),
+        };
+        reset.unwrap();
+    }
+
+    fn counts(&self, name: &str) -> [Option<i128>; 2] {
+        [self.gate.counter(name), self.board.as_ref().unwrap().counter(name)]
     }
 
     fn now(&self) -> Now {
@@ -109,8 +151,9 @@ fn a_board_catches_up_with_more_tombstones_than_it_can_store() {
 }
 
 #[test]
-fn a_counter_that_a_gateway_resets_again_and_again_takes_one_slot_while_the_board_sleeps() {
-    let mut pair = Pair::new(KEYS);
+fn a_counter_that_a_gateway_resets_again_and_again_takes_two_tombstones_while_the_board_sleeps() {
+    let mut pair = Pair::with_board();
+    pair.board = None;
 
     for _ in 0..2 * KEYS {
         pair.run_for_5_s();
@@ -120,5 +163,75 @@ fn a_counter_that_a_gateway_resets_again_and_again_takes_one_slot_while_the_boar
     }
 
     let map = &pair.gate.store().map;
-    assert_eq!((map.room(), map.tombstones()), (KEYS, 1));
+    assert_eq!((map.room(), map.tombstones()), (KEYS, 2));
+}
+
+#[test]
+fn an_addition_that_is_concurrent_with_a_reset_survives_alone() {
+    for (adder, resetter) in [(Side::Board, Side::Gate), (Side::Gate, Side::Board)] {
+        let mut pair = Pair::with_board();
+        pair.add(adder, "in", 1_000);
+        pair.run_for_5_s();
+
+        pair.reset(resetter, "in");
+        pair.add(adder, "in", 1);
+        pair.run_for_5_s();
+        assert_eq!(pair.counts("in"), [Some(1); 2], "{adder:?} adds");
+
+        pair.reset(adder, "in");
+        pair.add(adder, "in", 2);
+        pair.run_for_5_s();
+        assert_eq!(pair.counts("in"), [Some(2); 2], "{adder:?} adds");
+    }
+}
+
+#[test]
+fn two_concurrent_resets_subtract_a_count_once() {
+    for (adder, other) in [(Side::Board, Side::Gate), (Side::Gate, Side::Board)] {
+        let mut pair = Pair::with_board();
+        pair.add(adder, "in", 1_000);
+        pair.run_for_5_s();
+
+        pair.reset(other, "in");
+        pair.reset(adder, "in");
+        pair.add(adder, "in", 1);
+        pair.run_for_5_s();
+
+        assert_eq!(pair.counts("in"), [Some(1); 2], "{adder:?} adds");
+    }
+}
+
+#[test]
+fn counters_that_were_reset_leave_no_keys_behind() {
+    for (adder, resetter) in [(Side::Board, Side::Gate), (Side::Gate, Side::Board)] {
+        let mut pair = Pair::with_board();
+
+        for day in 0..2 * KEYS {
+            let name = format!("d{day}");
+            pair.add(adder, &name, 7);
+            pair.run_for_5_s();
+            assert_eq!(pair.counts(&name), [Some(7); 2]);
+            assert_eq!(pair.gate.store().map.room(), KEYS - 1, "only the part of day {day} should be left");
+
+            pair.reset(resetter, &name);
+            pair.run_for_5_s();
+            assert_eq!(pair.counts(&name), [None; 2]);
+        }
+    }
+}
+
+#[test]
+fn a_restarted_gateway_without_a_disk_removes_nothing_until_it_has_the_data() {
+    let mut pair = Pair::with_board();
+    pair.add(Side::Board, "in", 5);
+    pair.run_for_5_s();
+
+    pair.gate = start_gate(KEYS, 2, pair.now());
+    assert!(!pair.gate.may_overwrite(pair.now(), &[]));
+    assert_eq!(pair.gate.delete_counter(pair.now(), "in"), Err(UpdateError::NotCaughtUp));
+
+    pair.run_for_5_s();
+    pair.reset(Side::Gate, "in");
+    pair.run_for_5_s();
+    assert_eq!(pair.counts("in"), [None; 2]);
 }

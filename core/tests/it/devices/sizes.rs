@@ -63,7 +63,7 @@ fn record_and_stack_type_sizes_are_stable() {
         Event<'_>: 128,
         Entry<'_>: 104,
         Token<'_>: 24,
-        Message<'_>: if cfg!(feature = "fast") { 2_200 } else { 1_472 },
+        Message<'_>: if cfg!(feature = "fast") { 2_232 } else { 1_504 },
         Out<'_, heapless::Vec<u8, 64>>: 288,
     }
 }

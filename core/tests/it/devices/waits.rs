@@ -323,12 +323,12 @@ fn a_node_that_has_settled_stays_caught_up_with_every_member() {
 #[test]
 fn a_message_size_that_fits_only_compact_frames_is_accepted() {
     let now = Now::monotonic_ms(0);
-    let join =
-        |max_message_bytes| Member::<Field>::join(Config { max_message_bytes, ..Config::default() }, "s0", IDS, now);
+    let join = |max_message_bytes| {
+        Member::<Field>::join(Config { max_message_bytes, incarnation: 1, ..Config::default() }, "s0", IDS, now)
+    };
     assert!(join(149).unwrap_err().to_string().starts_with("max_message_bytes must be from 150 to "));
 
     let mut node = join(222).unwrap();
-    assert!(node.may_overwrite(now, GATEWAY));
     node.update(now, Change::Write { key: KEY, value: KEY }).unwrap();
     assert_eq!(node.poll_transmit(now, &mut Vec::new()), Err(SinkFull));
     assert!(node.poll_compact(now, 51, &mut Vec::new()).unwrap_err().to_string().contains("min_compact_bytes"));

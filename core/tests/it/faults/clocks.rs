@@ -93,6 +93,8 @@ fn writes_made_after_a_clock_correction_replicate() {
 fn a_clock_jump_does_not_affect_other_nodes() {
     for (strategy, ahead_us, how) in cases() {
         let mut sim = Sim::new(3, 3, CALM, Config { strategy, ..Config::default() });
+        sim.fall_silent(60_000);
+
         for (number, ahead_us) in (1..).zip([ahead_us, 0, ahead_us, 0]) {
             sim.set_clock(2, Some(ahead_us));
             write(&mut sim, 2, number);

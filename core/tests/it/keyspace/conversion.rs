@@ -50,6 +50,20 @@ fn members_that_convert_different_logs_converge() {
     }
 }
 
+#[test]
+fn a_conversion_keeps_the_deadlines_of_the_plain_map() {
+    let mut sim = plain(Strategy::Rumor, Form::Json);
+    sim.put(0, 1, Some(100_000));
+    sim.run_for_ms(60_000);
+
+    (0..3).for_each(|at| convert(&mut sim, at));
+
+    sim.run_for_ms(39_000);
+    sim.assert_keys([1]);
+    sim.run_for_ms(6_000);
+    sim.assert_keys([]);
+}
+
 /// Reads a node's disk with the plain map.
 fn read_as_plain_map(disk: &Disk, mut options: Options) -> Result<(), RecoveryError> {
     options.protocol = Protocol::PlainMap;

@@ -1,5 +1,7 @@
 //! A key expires although all members restart more often than its TTL, and no single wrong clock makes it expire early.
 
+use rumormill_sim::Speaker;
+
 use super::*;
 use crate::support::{Rng, seeds};
 
@@ -7,6 +9,8 @@ const WRITER: usize = 0;
 const KEY: Value<'_> = Value::Int(1);
 const TTL_MS: u64 = 100_000;
 const HOUR_US: i64 = 3_600_000_000;
+/// Each crash loses a little of the measured time, and nodes other than the writer wait for it first.
+const LATE_US: u64 = 10_000_000;
 
 impl Nodes {
     /// Writes the key, and returns its deadline.
@@ -71,9 +75,7 @@ fn a_key_expires_although_its_writer_never_returns() {
         nodes.restart_in_turn(&[1, 2], PAUSE_MS, deadline_us - 1_000_000);
         assert_eq!(nodes.copies(), 2, "{storage:?}");
 
-        // The others allow for the maximum clock skew, and each needs a start of the other one beyond that.
-        let late_ms = nodes.options.config.max_clock_ahead_ms + 4 * PAUSE_MS;
-        nodes.restart_in_turn(&[1, 2], PAUSE_MS, deadline_us + late_ms * 1_000);
+        nodes.run_until(deadline_us + LATE_US);
         assert_eq!(nodes.copies(), 0, "{storage:?}");
     }
 }
@@ -101,6 +103,99 @@ fn a_slow_writer_does_not_shorten_the_measure_of_a_running_peer() {
         nodes.run_until(deadline_us + 10_000_000);
         assert_eq!(nodes.copies(), 0);
     }
+}
+
+#[test]
+fn a_writer_that_restarts_with_its_slow_clock_corrected_keeps_the_key() {
+    for storage in [Storage::Memory, Storage::Disk] {
+        let mut nodes = Nodes::new(3, storage);
+        nodes.set_clock(WRITER, Some(-HOUR_US));
+        nodes.restart(WRITER);
+        nodes.run_for_ms(5_000);
+        let deadline_us = nodes.write_with_ttl();
+        nodes.run_for_ms(5_000);
+
+        nodes.set_clock(WRITER, Some(0));
+        nodes.restart(WRITER);
+
+        nodes.run_until(deadline_us - 1_000_000);
+        assert_eq!(nodes.copies(), 3, "{storage:?}");
+        nodes.run_until(deadline_us + LATE_US);
+        assert_eq!(nodes.copies(), 0, "{storage:?}");
+    }
+}
+
+#[test]
+fn without_a_wall_clock_a_key_is_late_by_the_downtime() {
+    const DOWNTIME_MS: u64 = 30_000;
+    let mut nodes = Nodes::new(1, Storage::Disk);
+    nodes.set_clock(WRITER, None);
+    let deadline_us = nodes.write_with_ttl() + 2 * DOWNTIME_MS * 1_000;
+
+    for _ in 0..2 {
+        nodes.run_for_ms(TTL_MS / 3);
+        nodes.crash(WRITER);
+        nodes.run_for_ms(DOWNTIME_MS);
+        nodes.restart(WRITER);
+    }
+
+    nodes.run_until(deadline_us - 1_000_000);
+    assert_eq!(nodes.copies(), 1);
+    nodes.run_until(deadline_us + LATE_US);
+    assert_eq!(nodes.copies(), 0);
+}
+
+#[test]
+fn a_compact_message_states_the_remaining_time_only_to_a_peer_that_reads_it() {
+    const PEER: usize = 1;
+
+    for (counts_starts, late_ms) in [(false, 0), (true, TTL_MS / 2)] {
+        let mut radio = Cluster::vacant(["n0", "n1"], CALM, 1);
+        let start = |radio: &mut Cluster<Speaker<Heap>>, at| {
+            radio.start(at, |seat| {
+                let incarnation = if counts_starts { 1 } else { seat.now.wall_us.unwrap() };
+                let config = Config { incarnation, ..Config::default() };
+                let member = Member::join_with_limits(config, limits(2), seat.id, seat.ids(), seat.now).unwrap();
+                Speaker::new(member, |_| true, 1_000)
+            });
+        };
+        start(&mut radio, WRITER);
+        radio.with(WRITER, |member, now| member.write_with_ttl(now, KEY, KEY, (TTL_MS / 1_000) as u32)).unwrap();
+        radio.run_for_ms(TTL_MS / 2);
+
+        start(&mut radio, PEER);
+        radio.run_for_ms(10_000);
+        radio.crash(WRITER);
+
+        let deadline_us = (TTL_MS + late_ms) * 1_000;
+        radio.run_until(deadline_us);
+        assert!(radio.node(PEER).store().map.get(KEY).is_some());
+        radio.run_until(deadline_us + LATE_US);
+        assert!(radio.node(PEER).store().map.get(KEY).is_none());
+    }
+}
+
+#[test]
+fn a_downtime_counts_once_and_only_for_the_keys_from_before_it() {
+    const LATER_KEY: Value<'_> = Value::Int(2);
+    let mut nodes = Nodes::new(3, Storage::Disk);
+    let deadline_us = nodes.write_with_ttl();
+    nodes.run_for_ms(5_000);
+    (0..3).for_each(|at| nodes.crash(at));
+    nodes.run_for_ms(TTL_MS / 2);
+
+    (0..3).for_each(|at| nodes.restart(at));
+    nodes.execute(WRITER, Operation::Put { key: LATER_KEY, value: Value::Int(1), ttl_ms: Some(TTL_MS) });
+    let later_deadline_us = nodes.now_us() + TTL_MS * 1_000;
+    nodes.run_for_ms(10_000);
+    (0..3).for_each(|at| nodes.restart(at));
+
+    nodes.run_until(deadline_us - 1_000_000);
+    assert_eq!(nodes.copies(), 3);
+    nodes.run_until(deadline_us + LATE_US);
+    assert_eq!(nodes.copies(), 0);
+    nodes.run_until(later_deadline_us - 1_000_000);
+    assert!(nodes.members().all(|member| member.store().map.get(LATER_KEY).is_some()));
 }
 
 #[test]
@@ -172,14 +267,9 @@ fn random_restarts_neither_keep_a_key_nor_let_one_wrong_clock_expire_it_early() 
         nodes.restart_in_turn(&all, pause_ms, deadline_us - 1_000_000);
         assert_eq!(nodes.copies(), count, "the key has expired early");
 
-        // A clock that is behind delays the expiry until it is corrected.
-        if matches!(fault, ClockFault::Offset(..0) | ClockFault::Jump(..0)) {
-            nodes.set_clock(faulty, Some(0));
-        }
-
-        // The writer's next start after the deadline needs a start of each peer after it, by the writer's clock.
-        let late_ms = 3 * count as u64 * pause_ms + if fault == ClockFault::Offset(30_000_000) { 30_000 } else { 0 };
-        nodes.restart_in_turn(&all, pause_ms, deadline_us + late_ms * 1_000);
+        // A crash loses up to a second of the measured time, and a restarted node waits for its peers.
+        let restarts_each = TTL_MS / (count as u64 * pause_ms);
+        nodes.restart_in_turn(&all, pause_ms, deadline_us + LATE_US + restarts_each * 1_000_000);
         assert_eq!(nodes.copies(), 0, "the key has not expired");
     }
 }

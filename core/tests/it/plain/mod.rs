@@ -1,10 +1,11 @@
-//! The plain map with the default options: resets of counters, TTLs across restarts, and the space of tombstones.
+//! The plain map with the default options: resets of counters, removals and TTLs across restarts, and the space of tombstones.
 //!
 //! This file has the cluster that the tests share. Like the programs, its nodes take their incarnations from their wall
 //! clocks.
 
 mod counters;
 mod expiry;
+mod removals;
 mod space;
 
 use std::ops::{Deref, DerefMut};
@@ -78,7 +79,7 @@ impl Nodes {
         let mut options = self.options;
         self.crash(at);
         self.start(at, |seat| {
-            options.config = Config { incarnation: seat.now.wall_us.unwrap(), ..seat.config(options.config) };
+            options.config = Config { incarnation: seat.now.wall_us.unwrap_or(0), ..seat.config(options.config) };
             let mut node = Node::with_options(options).unwrap();
 
             let body = serde_json::json!({"type": "init", "msg_id": 1, "node_id": seat.id, "node_ids": Vec::from_iter(seat.ids())});

@@ -164,6 +164,8 @@ impl<'a> Cursor<'a> {
         let control = ord.map(|ord| Control { ord, echoed, relay: None, turn, flush_ms, stable, random: false });
         let header = Header {
             ranked,
+            reads_notes: has(flag::READS_NOTES) && !has(flag::CUT),
+            has_notes: has(flag::HAS_NOTES),
             incarnation,
             level,
             control,
