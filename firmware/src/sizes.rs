@@ -15,11 +15,11 @@ macro_rules! sizes {
 }
 
 sizes! {
-    Node<Tiny>: 22_896,
-    Node<Small>: 303_456,
+    Node<Tiny>: 22_832,
+    Node<Small>: 303_392,
     Replica<Tiny>: 12_200,
     Store<Tiny>: 10_152,
-    Gossip<Tiny>: 6_632,
+    Gossip<Tiny>: 6_568,
     ClientProtocol<Tiny>: 912,
     Reply: 256,
     Config: 48,

@@ -144,8 +144,10 @@ impl<S: Product> Engine<S> {
     /// Records a skip that may have added dots to a row, given the row `before` it.
     pub(super) fn record_skip_for_reads(&mut self, row: RowId, before: &Row) {
         let dots = |row: &Row| row.frontier + row.beyond().count() as u64;
-        let has_added_dots = dots(self.replica.causality.rows.get(row)) > dots(before);
-        if has_added_dots && let Some(reads) = self.reads_in_use() {
+        if self.reads_in_use().is_some()
+            && dots(self.replica.causality.rows.get(row)) > dots(before)
+            && let Some(reads) = self.reads.as_deref_mut()
+        {
             reads.record_skip(reads.latest_write_us(row, before));
         }
     }

@@ -20,6 +20,7 @@ use crate::time::Instant;
 impl<S: Storage> Rumor<S> {
     /// Ends this node's patience with a report, unless the collector cannot hear everyone. Returns true if it did, and
     /// the exchanges have to wait for the notice. O(peers).
+    #[inline(always)]
     pub(super) fn try_report(&mut self, shared: &mut Shared<S>, now: Instant) -> bool {
         let expects_agreement = self.uses_trees(shared, now) && self.may_wait() && shared.view.is_complete();
         if !expects_agreement || shared.distant_peers().next().is_some() {
@@ -36,6 +37,7 @@ impl<S: Storage> Rumor<S> {
 
     /// Whether this node is the collector, and its timer runs. A report must not advance that timer: after an exchange
     /// with the last node to report, both would complete the agreement, and both would send notices.
+    #[inline(always)]
     pub(super) fn is_collecting(&self, shared: &Shared<S>, now: Instant) -> bool {
         self.uses_trees(shared, now)
             && shared.timers.is_armed(Timer::Exchange)
@@ -44,9 +46,10 @@ impl<S: Storage> Rumor<S> {
 
     /// If a peer's message has just completed the agreement, notifies all peers. This node is then the collector, or has
     /// ended an outage that the others would notice only with their next probe. O(peers).
+    #[inline(always)]
     pub(super) fn notify_if_complete(&self, shared: &mut Shared<S>, comparison: Comparison) {
         let is_first_to_know = comparison == Comparison::Agreed && Self::has_just_converged(shared);
-        if !is_first_to_know || self.allowed_trees(shared).is_none() {
+        if self.allowed_trees(shared).is_none() || !is_first_to_know {
             return;
         }
 

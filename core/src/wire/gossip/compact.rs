@@ -270,11 +270,14 @@ fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
         (flag::REFUSES, header.refuses == Refuses::Something),
         (flag::NO_ROW, header.refuses == Refuses::Row),
         (flag::FLOOR, header.floor_us > 0),
-        (flag::READS_NOTES, header.reads_notes),
         (flag::LEVEL, header.level.is_some()),
-        (flag::HAS_NOTES, header.has_notes),
     ];
-    conditions.iter().fold(0, |flags, (flag, is_set)| flags | if *is_set { *flag } else { 0 })
+    // Only a node on the heap has notes, so firmware needs no code for their flags.
+    let notes = [(flag::READS_NOTES, header.reads_notes), (flag::HAS_NOTES, header.has_notes)];
+
+    let combine = |flags, (flag, is_set): &(u32, bool)| flags | if *is_set { *flag } else { 0 };
+    let flags = conditions.iter().fold(0, combine);
+    if cfg!(feature = "alloc") { notes.iter().fold(flags, combine) } else { flags }
 }
 
 /// Writes the header fields that `flags` selects.
