@@ -170,8 +170,7 @@ async fn start_together(seed: u64) {
 /// A seed fixes the names and the faults, but not the nodes' own jitter.
 #[test]
 fn nodes_form_one_cluster_despite_slow_dns_and_packet_loss() {
-    let runs = std::env::var("RUMORMILL_DISCOVERY_RUNS").map_or(6, |runs| runs.parse().unwrap());
-    for seed in 0..runs {
+    for seed in rumormill_sim::seeds::seeds(6) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(start_together(seed));
     }
@@ -533,8 +532,7 @@ fn start_with_partial_answers(site: &Site, ports: impl Iterator<Item = u16>, ans
 
 /// Runs a test on a fresh site for each of a few seeds, which fix the DNS answers.
 fn for_each_seed(test: impl AsyncFn(Site)) {
-    let runs = std::env::var("RUMORMILL_DISCOVERY_RUNS").map_or(3, |runs| runs.parse().unwrap());
-    for seed in 0..runs {
+    for seed in rumormill_sim::seeds::seeds(3) {
         println!("seed {seed}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(async {
