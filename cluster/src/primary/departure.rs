@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill_core::ServiceApi as _;
+use rumormill_quorum::ballot::{Leave, Voters};
 use tokio::time::Instant;
 
 use super::electorate::Ballots;
 use crate::handle::Handle;
-use crate::protocol::ballot::{Leave, Voters};
 use crate::quorum::push;
 use crate::replica::Queue;
 use crate::status::{Peer, Phase, Status};

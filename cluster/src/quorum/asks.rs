@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, ServiceApi as _};
+use rumormill_quorum::ballot::Frontiers;
 
 use super::wire::{Ask, stores};
-use crate::protocol::ballot::Frontiers;
 use crate::status::Names;
 
 #[derive(Debug)]

@@ -6,13 +6,13 @@ use std::time::Duration;
 use rumormill_core::replicated::{Status as Membership, evicted_incarnation};
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now, ServiceApi as _};
+use rumormill_quorum::stamp::Stamp;
 use tokio::time::Instant;
 
 use super::Quorum;
 use super::leader::OwnLine;
 use super::lineage::{Discard, Progress, Replacement, Verdict};
 use super::wire::{Message, Rows, Seal, frontiers};
-use crate::protocol::stamp::Stamp;
 use crate::status::{CatchUp, Peer};
 
 /// A peer gets at most one seal in this time, because each lists the whole version vector.

@@ -15,12 +15,12 @@ use std::time::Duration;
 use rumormill_core::causality::Row;
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now, ServiceApi as _};
+use rumormill_quorum::ballot::{Frontiers, Voters};
+use rumormill_quorum::stamp::{LineId, Stamp};
 use tokio::time::Instant;
 
 use super::line::{Descent, Line};
 use super::wire::{Rows, Seal, frontiers, stores};
-use crate::protocol::ballot::{Frontiers, Voters};
-use crate::protocol::stamp::{LineId, Stamp};
 
 /// A member returns to its old replica once the voters have needed it for this long.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);

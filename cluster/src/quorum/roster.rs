@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::protocol::ballot::VoterSet;
+use rumormill_quorum::ballot::VoterSet;
+
 use crate::status::Names;
 
 /// No voter is dropped below this number while it is a member. Two voters tolerate no failure.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Node, ServiceApi as _};
+use rumormill_quorum::ballot::PrimaryMode;
 use tokio::time::Instant;
 
 use super::TICK;
 use super::disk::DiskWriter;
 use super::throttle::{Progress, Throttle};
-use crate::protocol::ballot::PrimaryMode;
 use crate::status::{Peer, Phase, Status, describe_throttling};
 
 /// While the disk is backlogged, writes wait for at most this long, so that a stalled disk does not block the queue

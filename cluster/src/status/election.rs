@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use rumormill_quorum::ballot::{Ballot, Endpoint, PrimaryMode};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::Status;
-use crate::protocol::ballot::{Ballot, Endpoint, PrimaryMode};
 
 /// A node refuses Redis clients once it has been without a primary for this long. Until then, they wait.
 pub const VACANCY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,7 +71,7 @@ impl ElectionStatus {
     }
 
     /// The voters that confirm each write, if any.
-    pub(crate) fn voters(&self, mode: PrimaryMode) -> Option<Arc<crate::protocol::ballot::Voters>> {
+    pub(crate) fn voters(&self, mode: PrimaryMode) -> Option<Arc<rumormill_quorum::ballot::Voters>> {
         if mode == PrimaryMode::Any {
             return None;
         }

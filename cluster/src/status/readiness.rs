@@ -5,8 +5,9 @@
 use std::fmt::{self, Display, Formatter};
 use std::sync::Arc;
 
+use rumormill_quorum::ballot::PrimaryMode;
+
 use super::{Phase, Status};
-use crate::protocol::ballot::PrimaryMode;
 
 /// See [`PeerStatus::awaits_second_member`](super::PeerStatus::awaits_second_member).
 pub(crate) const AWAITS_SECOND_MEMBER: &str = "this node is empty and alone, so it may be a member that has lost its \

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rumormill_core::Strategy;
 use rumormill_core::storage::Limits;
+use rumormill_quorum::ballot::PrimaryMode;
 use tokio::time::{Instant, sleep};
 
 use super::lossy::{Faults, Lossy};
@@ -14,7 +15,6 @@ use crate::clock::Clock;
 use crate::config::address::Seed;
 use crate::counts::Count;
 use crate::identity::Identity;
-use crate::protocol::ballot::PrimaryMode;
 use crate::supervisor::Shutdown;
 use crate::transport::memory::Network;
 

@@ -1,8 +1,9 @@
 //! The end of a primary's term. `rumormill-redis` tests the election under faults.
 
+use rumormill_quorum::ballot::PrimaryMode;
+
 use super::{Cluster, key, until};
 use crate::counts::Count;
-use crate::protocol::ballot::PrimaryMode;
 use crate::test_support::log::Log;
 
 #[tokio::test(start_paused = true)]

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use rumormill_quorum::ballot::PrimaryMode;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::{Cluster, Node, all_have, key, targets, until};
-use crate::protocol::ballot::PrimaryMode;
 use crate::replica::{Op, TEMPORARILY_UNAVAILABLE};
 use crate::supervisor::Shutdown;
 use crate::test_util::Network;

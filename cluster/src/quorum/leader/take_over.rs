@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now, ServiceApi as _};
+use rumormill_quorum::ballot::{ConfirmedRound, Voters};
+use rumormill_quorum::stamp::LineId;
 
 use super::{FULL_TIMEOUT_US, Leader};
-use crate::protocol::ballot::{ConfirmedRound, Voters};
-use crate::protocol::stamp::LineId;
 use crate::quorum::line::Line;
 use crate::quorum::record::{Record, random_id};
 use crate::quorum::wire::{Answer, stores};

@@ -10,24 +10,24 @@ const NUMBERS: usize = 4;
 
 /// Names a line: the members that exchange the data of one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LineId {
+pub struct LineId {
     /// See [`Voters::family`](super::ballot::Voters::family). Terms compare only within a family.
-    pub(crate) family: u64,
-    pub(crate) term: u64,
+    pub family: u64,
+    pub term: u64,
 }
 
 /// See the [module](self).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stamp {
-    pub(crate) line: LineId,
+pub struct Stamp {
+    pub line: LineId,
     /// The sender has no command of the line's primary with a higher sequence number.
-    pub(crate) commands: u64,
+    pub commands: u64,
     /// The sender's incarnation.
-    pub(crate) incarnation: u64,
+    pub incarnation: u64,
 }
 
 impl Stamp {
-    pub(crate) fn prepend_to(self, message: &mut Vec<u8>) {
+    pub fn prepend_to(self, message: &mut Vec<u8>) {
         let numbers: [u64; NUMBERS] = [self.line.family, self.line.term, self.commands, self.incarnation];
         let bytes = numbers.map(u64::to_le_bytes);
         let bytes = bytes.as_flattened();
@@ -38,7 +38,7 @@ impl Stamp {
     }
 
     /// Separates a message into its stamp, if it has one, and the rest.
-    pub(crate) fn split(message: &[u8]) -> (Option<Self>, &[u8]) {
+    pub fn split(message: &[u8]) -> (Option<Self>, &[u8]) {
         let Some(([MARKER, bytes @ ..], rest)) = message.split_first_chunk::<{ 1 + 8 * NUMBERS }>() else {
             return (None, message);
         };

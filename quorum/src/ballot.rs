@@ -20,7 +20,7 @@ pub enum PrimaryMode {
 /// How far a claim has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Level {
+pub enum Level {
     /// The claimant does not serve yet.
     Candidate,
     Minority,
@@ -30,15 +30,15 @@ pub(crate) enum Level {
 /// A member's claim to be the primary. The greater claim is the better one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Claim {
-    pub(crate) level: Level,
+    pub level: Level,
     /// The term. Unless writes are confirmed, it is at least the time of the claim, in microseconds since 1970.
     pub since: u64,
-    pub(crate) name: Arc<str>,
+    pub name: Arc<str>,
 }
 
 impl Claim {
     /// Whether both are the same claim, at any level.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    pub fn is_same(&self, other: &Self) -> bool {
         self.since == other.since && self.name == other.name
     }
 
@@ -61,47 +61,48 @@ pub struct Endpoint {
 }
 
 /// A version vector: the hash and the frontier of each row.
-pub(crate) type Frontiers = Vec<(u64, u64)>;
+pub type Frontiers = Vec<(u64, u64)>;
 
 /// The names of voters, each with the id of its storage. No storage has the id 0.
-pub(crate) type VoterSet = BTreeMap<Arc<str>, u64>;
+pub type VoterSet = BTreeMap<Arc<str>, u64>;
 
 /// Whose answers count. The sets differ during a change, and are empty before founding. The greater value is newer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Voters {
     /// The term in which the voters were issued, and their version in that term.
-    pub(crate) rank: (u64, u64),
-    pub(crate) old: VoterSet,
-    pub(crate) new: VoterSet,
+    pub rank: (u64, u64),
+    pub old: VoterSet,
+    pub new: VoterSet,
     /// A random number that the founders choose, and that lasts until the voters are dissolved. It is 0 in voters that
     /// were stored before version 0.2.0, until a leader takes over.
     #[serde(default)]
-    pub(crate) family: u64,
+    pub family: u64,
 }
 
 /// How far one member has come, as an input of [`Voters::reached`].
-pub(crate) struct Progress {
+#[derive(Debug)]
+pub struct Progress {
     /// The id of the member's storage, or `None` if it is presumed unchanged.
-    pub(crate) storage: Option<u64>,
-    pub(crate) value: u64,
+    pub storage: Option<u64>,
+    pub value: u64,
 }
 
 impl Voters {
     /// No voters, which outrank all that were issued up to `term`.
-    pub(crate) fn dissolved(term: u64) -> Self {
+    pub fn dissolved(term: u64) -> Self {
         Self { rank: (term, u64::MAX), ..Self::default() }
     }
 
     /// The term in which the voters were issued.
-    pub(crate) fn term(&self) -> u64 {
+    pub fn term(&self) -> u64 {
         self.rank.0
     }
 
-    pub(crate) fn version(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         self.rank.1
     }
 
-    pub(crate) fn are_founded(&self) -> bool {
+    pub fn are_founded(&self) -> bool {
         !self.new.is_empty()
     }
 
@@ -114,7 +115,7 @@ impl Voters {
     }
 
     /// These voters, or before founding, voters whose only quorum is all members.
-    pub(crate) fn or_founders(self: &Arc<Self>, members: &BTreeSet<Arc<str>>) -> Arc<Self> {
+    pub fn or_founders(self: &Arc<Self>, members: &BTreeSet<Arc<str>>) -> Arc<Self> {
         if self.are_founded() {
             return Arc::clone(self);
         }
@@ -126,12 +127,12 @@ impl Voters {
 
     /// The highest value that a quorum of each set has reached, or 0. A quorum is a majority that has kept its storage,
     /// or all names. This is the rule *Quorum* of the module `quorum`.
-    pub(crate) fn reached(&self, progress_of: impl Fn(&str) -> Option<Progress>) -> u64 {
+    pub fn reached(&self, progress_of: impl Fn(&str) -> Option<Progress>) -> u64 {
         reached_in(&self.old, &progress_of).min(reached_in(&self.new, &progress_of))
     }
 
     /// Whether the members that satisfy `counts` are a quorum. `storage_of` returns their [`Progress::storage`].
-    pub(crate) fn has_quorum(&self, counts: impl Fn(&str) -> bool, storage_of: impl Fn(&str) -> Option<u64>) -> bool {
+    pub fn has_quorum(&self, counts: impl Fn(&str) -> bool, storage_of: impl Fn(&str) -> Option<u64>) -> bool {
         self.reached(|name| counts(name).then(|| Progress { storage: storage_of(name), value: 1 })) > 0
     }
 }
@@ -159,9 +160,9 @@ fn reached_in(set: &VoterSet, progress_of: impl Fn(&str) -> Option<Progress>) ->
 /// ids are times on one leader's clock and cannot be compared between terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
-pub(crate) struct ConfirmedRound {
-    pub(crate) term: u64,
-    pub(crate) id: u64,
+pub struct ConfirmedRound {
+    pub term: u64,
+    pub id: u64,
 }
 
 impl From<(u64, u64)> for ConfirmedRound {
@@ -181,20 +182,20 @@ impl From<ConfirmedRound> for (u64, u64) {
 #[serde(default)]
 pub struct Standing {
     pub storage: u64,
-    pub(crate) term: u64,
+    pub term: u64,
     pub voters: Arc<Voters>,
     /// The member may be missing entries that it cannot fetch quickly.
     #[serde(rename = "incomplete")]
-    pub(crate) is_incomplete: bool,
+    pub is_incomplete: bool,
     #[serde(rename = "disk_full", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_disk_full: bool,
+    pub is_disk_full: bool,
     /// While the member reaches no primary: the term and the id of the latest round that its process has confirmed.
-    pub(crate) confirmed: Option<(u64, u64)>,
+    pub confirmed: Option<(u64, u64)>,
     /// The latest term of which the member's data has a round.
     pub base: u64,
     /// The member's mode is not `majority`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) never_leads: bool,
+    pub never_leads: bool,
     /// It never leads, and embeds the library or has no disk. Such members often vanish without leaving. `None` until
     /// the member's first step of the election.
     #[serde(rename = "transient")]
@@ -202,7 +203,7 @@ pub struct Standing {
 }
 
 impl Standing {
-    pub(crate) fn confirmed_round(&self) -> Option<ConfirmedRound> {
+    pub fn confirmed_round(&self) -> Option<ConfirmedRound> {
         self.confirmed.map(ConfirmedRound::from)
     }
 }
@@ -210,7 +211,7 @@ impl Standing {
 /// How far a voter's request to leave the cluster has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Leave {
+pub enum Leave {
     /// Of several such voters, the one with the lowest name goes first.
     Requested,
     Approved,
@@ -222,35 +223,35 @@ pub(crate) enum Leave {
 pub struct Ballot {
     /// The ballot does not fit into a `Hello`, and follows in the next message.
     #[serde(rename = "omitted", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_omitted: bool,
+    pub is_omitted: bool,
     #[serde(rename = "eligible", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_eligible: bool,
+    pub is_eligible: bool,
     /// No member can still count on a vote of the node's previous process.
     #[serde(rename = "settled", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_settled: bool,
+    pub is_settled: bool,
     /// A claimant follows itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follows: Option<Claim>,
     /// The changes that others must store before the election continues: a follower's for its candidate, or those of a
     /// primary that is handing over for its followers.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) offered: Option<Frontiers>,
+    pub offered: Option<Frontiers>,
     /// The node stores everything that the primary has offered.
     #[serde(rename = "received", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_received: bool,
+    pub has_received: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<Endpoint>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standing: Option<Standing>,
     /// As the primary, the node would confirm nothing: its mode is `any`.
     #[serde(rename = "unconfirmed", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_unconfirmed: bool,
+    pub is_unconfirmed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) leave: Option<Leave>,
+    pub leave: Option<Leave>,
 }
 
 impl Ballot {
-    pub(crate) fn storage(&self) -> Option<u64> {
+    pub fn storage(&self) -> Option<u64> {
         self.standing.as_ref().map(|standing| standing.storage)
     }
 
@@ -259,12 +260,12 @@ impl Ballot {
         self.follows.as_ref().filter(|claim| *claim.name == *name)
     }
 
-    pub(crate) fn supports(&self, claim: &Claim) -> bool {
+    pub fn supports(&self, claim: &Claim) -> bool {
         self.follows.as_ref().is_some_and(|followed| followed.is_same(claim))
     }
 
     /// What a `Hello` carries instead of this ballot.
-    pub(crate) fn placeholder(&self) -> Self {
+    pub fn placeholder(&self) -> Self {
         Self { is_omitted: *self != Self::default(), ..Self::default() }
     }
 }
