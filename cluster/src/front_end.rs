@@ -20,11 +20,11 @@ pub use crate::memory::pool::{Direction, Pool, Reservation, Turn, WAIT_TIMEOUT};
 pub use crate::memory::{SERVICE_ENTRY_BYTES, VALUE_BYTES_MAX, name_bytes_max};
 
 // The primary: which member it is, the streams that lead to it, and its right to write.
-pub use crate::quorum::{Permit, Recipient};
-pub use crate::status::{ElectionStatus, Primary, VACANCY_TIMEOUT};
+pub use crate::status::{ElectionStatus, VACANCY_TIMEOUT};
 pub use crate::transport::Stream;
 pub use crate::transport::stream::STALLED_STREAMS_MAX;
 pub use rumormill_quorum::ballot::{Ballot, Endpoint};
+pub use rumormill_quorum::{Primary, Recipient, Refusal};
 
 // Published messages travel between the members.
 pub use crate::protocol::messages::{Messenger, Publication, Topic};

@@ -147,8 +147,8 @@
 // `replica/writes.rs` calls `replica/operations.rs`, which calls `rumormill_core::Member::execute` or `transact`. The
 // core's `Node` and `Member` are the local state machine, not the types that this crate exports under those names.
 //
-// Module headers describe the other paths: `peers/mod.rs` a join, and `quorum/mod.rs` the confirmation of a Redis command
-// by a majority. The crate `rumormill-redis` runs those commands, through `front_end.rs`.
+// Module headers describe the other paths: `peers/mod.rs` a join, and the crate `rumormill-quorum` the confirmation of a
+// Redis command by a majority. The crate `rumormill-redis` runs those commands, through `front_end.rs`.
 //
 // From the bottom layer to the top. A module may only use those before it, which `testing/layers` checks.
 #[warn(missing_docs)]

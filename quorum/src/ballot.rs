@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::rule::Rule;
+
 /// Whether one member executes the Redis commands of the whole cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PrimaryMode {
@@ -80,16 +82,15 @@ pub struct Voters {
 }
 
 /// How far one member has come, as an input of [`Voters::reached`].
-#[derive(Debug)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// The id of the member's storage, or `None` if it is presumed unchanged.
-    pub storage: Option<u64>,
-    pub value: u64,
+    pub(crate) storage: Option<u64>,
+    pub(crate) value: u64,
 }
 
 impl Voters {
     /// No voters, which outrank all that were issued up to `term`.
-    pub fn dissolved(term: u64) -> Self {
+    pub(crate) fn dissolved(term: u64) -> Self {
         Self { rank: (term, u64::MAX), ..Self::default() }
     }
 
@@ -115,7 +116,7 @@ impl Voters {
     }
 
     /// These voters, or before founding, voters whose only quorum is all members.
-    pub fn or_founders(self: &Arc<Self>, members: &BTreeSet<Arc<str>>) -> Arc<Self> {
+    pub(crate) fn or_founders(self: &Arc<Self>, members: &BTreeSet<Arc<str>>) -> Arc<Self> {
         if self.are_founded() {
             return Arc::clone(self);
         }
@@ -126,13 +127,13 @@ impl Voters {
     }
 
     /// The highest value that a quorum of each set has reached, or 0. A quorum is a majority that has kept its storage,
-    /// or all names. This is the rule *Quorum* of the module `quorum`.
-    pub fn reached(&self, progress_of: impl Fn(&str) -> Option<Progress>) -> u64 {
+    /// or all names. This is the rule *Quorum*.
+    pub(crate) fn reached(&self, progress_of: impl Fn(&str) -> Option<Progress>) -> u64 {
         reached_in(&self.old, &progress_of).min(reached_in(&self.new, &progress_of))
     }
 
     /// Whether the members that satisfy `counts` are a quorum. `storage_of` returns their [`Progress::storage`].
-    pub fn has_quorum(&self, counts: impl Fn(&str) -> bool, storage_of: impl Fn(&str) -> Option<u64>) -> bool {
+    pub(crate) fn has_quorum(&self, counts: impl Fn(&str) -> bool, storage_of: impl Fn(&str) -> Option<u64>) -> bool {
         self.reached(|name| counts(name).then(|| Progress { storage: storage_of(name), value: 1 })) > 0
     }
 }
@@ -144,7 +145,8 @@ fn reached_in(set: &VoterSet, progress_of: impl Fn(&str) -> Option<Progress>) ->
     // A voter with another storage may have lost what it has confirmed.
     let values = set.iter().filter_map(|(name, &id)| {
         let progress = progress_of(name)?;
-        let has_kept_storage = id > 0 && progress.storage.is_none_or(|storage| storage == id);
+        let is_same = progress.storage.is_none_or(|storage| storage == id) || !Rule::Quorum.is_on();
+        let has_kept_storage = id > 0 && is_same;
         has_kept_storage.then_some(progress.value)
     });
     let mut values: Vec<_> = values.collect();

@@ -1,10 +1,9 @@
 //! The buffers of a connection, which travel to the replica task and back once per batch of commands.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use rumormill_cluster::front_end::{Direction, Job, JobContext, Recipient, Reservation, Turn};
+use rumormill_cluster::front_end::{Direction, Job, JobContext, Recipient, Refusal, Reservation, Turn};
 use rumormill_core::Member;
 use rumormill_core::storage::Heap;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -257,10 +256,10 @@ impl Job for Batch {
         // A primary executes commands only within its term and its lease. That is checked here, because a batch can
         // wait in a queue until after the hand-over has begun.
         if node.status.role.is_on() {
-            let has_term_ended = *self.stops.borrow() || node.quorum.is_deposed();
+            let admitted = node.quorum.admit_batch(node.now);
+            let has_term_ended = *self.stops.borrow() || admitted == Err(Refusal::Deposed);
             self.session.client.is_closing |= has_term_ended;
-            let has_lease = node.now.at.as_micros() <= node.status.role.lease_us.load(Relaxed);
-            if self.session.client.is_closing || !has_lease {
+            if self.session.client.is_closing || admitted.is_err() {
                 self.session.pause = Some(Pause::Retry);
                 return;
             }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rumormill_cluster::front_end::access::Role;
-use rumormill_cluster::front_end::{Capacity, Count, Direction, JobContext, Permit, Policy};
+use rumormill_cluster::front_end::{Capacity, Count, Direction, JobContext, Policy, Refusal};
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, PREFETCH_KEYS_MAX};
 use rumormill_core::{Member, Receipt, ServiceApi as _};
@@ -365,9 +365,7 @@ impl Session {
             self.shared.stats.expired.set(node.member.deletion_stats().expired);
         }
 
-        if (node.status.role.is_on() || node.quorum.has_voters())
-            && self.request_permit(command, args, node)? == Flow::Yield
-        {
+        if node.quorum.gates_commands() && self.request_permit(command, args, node)? == Flow::Yield {
             return Ok(Flow::Yield);
         }
 
@@ -467,15 +465,15 @@ impl Session {
         }
 
         let is_deletion = matches!(command.name, "del" | "unlink" | "flushdb" | "flushall");
-        match node.quorum.permit(is_deletion, node.member, node.now) {
-            Permit::Now => Ok(Flow::Done),
-            Permit::Later => {
+        match node.quorum.admit_command(is_deletion, node.member, node.now) {
+            Ok(()) => Ok(Flow::Done),
+            Err(Refusal::Later | Refusal::Deposed) => {
                 self.pause = Some(Pause::Retry);
                 Ok(Flow::Yield)
             }
-            Permit::Full => Err(self.reject(args, Error::VOTERS_FULL)),
-            Permit::DisksFull => Err(self.reject(args, Error::DISKS_FULL)),
-            Permit::NoMajority => Err(self.reject(args, Error::NO_MAJORITY)),
+            Err(Refusal::Full) => Err(self.reject(args, Error::VOTERS_FULL)),
+            Err(Refusal::DisksFull) => Err(self.reject(args, Error::DISKS_FULL)),
+            Err(Refusal::NoMajority) => Err(self.reject(args, Error::NO_MAJORITY)),
         }
     }
 

@@ -2,18 +2,14 @@
 
 use std::sync::LazyLock;
 
-use crate::rules::{forbid_code, forbid_imports, forbid_sibling_cycles};
+use crate::rules::{forbid_code, forbid_later_modules, forbid_sibling_cycles};
 use crate::source::{Source, is_in, read_crate};
 
 static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(|| read_crate("cluster"));
 
 #[test]
 fn a_module_uses_only_modules_declared_before_it() {
-    // A module precedes its submodules, so the first match is directly below the root.
-    let modules = &SOURCES[1..];
-    let layer = |path: &str| modules.iter().position(|source| is_in(path, &source.module));
-
-    forbid_imports(modules, |source, path| layer(path).is_none() || layer(path) > layer(&source.module));
+    forbid_later_modules(&SOURCES);
 }
 
 #[test]

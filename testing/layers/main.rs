@@ -5,6 +5,7 @@
 mod cluster;
 mod core;
 mod lab;
+mod quorum;
 mod redis;
 mod rules;
 mod source;

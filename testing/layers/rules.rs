@@ -53,6 +53,15 @@ pub(crate) fn forbid_imports(sources: &[Source], is_forbidden: impl Fn(&Source, 
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
+/// Checks that each module below the root imports only those that the root declares before it.
+pub(crate) fn forbid_later_modules(sources: &[Source]) {
+    // A module precedes its submodules, so the first match is directly below the root.
+    let modules = &sources[1..];
+    let layer = |path: &str| modules.iter().position(|source| is_in(path, &source.module));
+
+    forbid_imports(modules, |source, path| layer(path).is_none() || layer(path) > layer(&source.module));
+}
+
 /// Checks that no code starts with forbidden tokens. `is_forbidden` receives each suffix of a file's tokens.
 pub(crate) fn forbid_code<'s>(sources: impl IntoIterator<Item = &'s Source>, is_forbidden: impl Fn(&[&str]) -> bool) {
     let mut wrong = Vec::new();

@@ -38,10 +38,7 @@ impl Handle {
     /// The size of a majority of the actual or the expected members, whichever is larger. Members that have shut down
     /// cleanly and await eviction are not counted, but they never reduce the majority to this node alone.
     pub fn majority(&self) -> usize {
-        let members = Arc::clone(&self.status().replica().members);
-        let departed = self.status().peers().departed.iter().filter(|name| members.contains(*name)).count();
-        let counted = (members.len() - departed).max(members.len().min(2));
-        counted.max(self.0.expected_members) / 2 + 1
+        self.status().majority(self.0.expected_members)
     }
 
     /// Like [`Handle::await_copies`]. Returns the number of copies, and the number that was required in the end.

@@ -1,5 +1,5 @@
 //! Replaces the core while the node runs: by an empty one if it has late commands, and by the old one if the voters
-//! need that again. `quorum/lineage.rs` decides both.
+//! need that again. `lineage.rs` of `rumormill-quorum` decides both.
 //!
 //! The connections, the vote and the membership stay. To its peers, the node looks like a new incarnation.
 
@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use rumormill_core::Node;
 use rumormill_core::storage::Heap;
+use rumormill_quorum::{Discard, Replacement};
 use rumormill_store::LogFile;
 use rumormill_store::node::Disk;
 
@@ -16,7 +17,6 @@ use super::blueprint::Blueprint;
 use super::catch_up::Origin;
 use super::{Refresh, Replica, backpressure, compaction, jobs, pending};
 use crate::counts::Count;
-use crate::quorum::{Discard, Replacement};
 
 /// What outlasts a discard.
 #[derive(Default)]
@@ -61,14 +61,14 @@ impl Replica {
     /// # Errors
     /// Not even the old log can be opened, so the node has to stop.
     pub(super) async fn replace_if_due(&mut self) -> io::Result<bool> {
-        let Some(replacement) = self.quorum.due_replacement().filter(|_| !self.disk.is_writing()).cloned() else {
+        let Some(replacement) = self.quorum.voter.due_replacement().filter(|_| !self.disk.is_writing()).cloned() else {
             return Ok(false);
         };
 
         match replacement {
             // The node is not ready anyway, and reports what to do.
             Replacement::Discard(_) if self.quorum.is_disk_full() => {
-                self.quorum.postpone_discard();
+                self.quorum.voter.postpone_discard();
                 return Ok(false);
             }
             Replacement::Discard(discard) => self.discard(discard).await?,
@@ -93,7 +93,7 @@ impl Replica {
         let mut members: BTreeSet<Arc<str>> = member.members().map(Arc::from).collect();
         self.aside.is_leaving |= member.replica().is_retired() && members.len() > 1;
         members.insert(Arc::clone(&discard.source));
-        self.quorum.note_discard(discard, member);
+        self.quorum.voter.note_discard(discard, member, self.clock.monotonic());
 
         let old = self.retire_core(Origin::Joined)?;
         if self.disk.is_on() || self.aside.node.is_some() {
@@ -125,7 +125,7 @@ impl Replica {
             Some(node) => *node,
             None => *self.disk.lend(move |disk| build_old(&blueprint, disk).map(Box::new)).await??,
         };
-        self.quorum.note_restore();
+        self.quorum.voter.note_restore();
         self.publish_status(Refresh::Tick);
         Ok(())
     }
@@ -148,6 +148,7 @@ impl Replica {
             status.is_refetching = true;
             status.catch_up = crate::status::CatchUp::Behind;
         });
+        self.quorum.note_status(&self.status.replica());
 
         self.uncommitted.clear();
         self.awaits_resync = false;
@@ -169,7 +170,7 @@ impl Replica {
 
     /// Drops the old replica once the new one counts, and serves the new one once it is complete.
     pub(super) fn continue_replacement(&mut self) {
-        if !self.quorum.has_old_replica()
+        if !self.quorum.voter.has_old_replica()
             && let Some(old) = self.aside.node.take()
         {
             drop(crate::task::spawn_blocking(|| drop(old)));

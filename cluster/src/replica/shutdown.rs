@@ -28,7 +28,7 @@ impl Replica {
 
         // Peers receive only committed changes. While writes are queued or staged, a peer that agrees is missing them.
         let is_saved = self.counter_batches.is_empty() && !member.is_waiting_for_disk();
-        if is_saved && !self.quorum.has_held_replies() {
+        if is_saved && !self.quorum.voter.has_held_replies() {
             // With a single connection, the core would wait for unreachable members that cannot take the data anyway.
             let only_peer = if self.outbox.peers().len() == 1 { self.outbox.peers().next() } else { None };
             let only_peer = only_peer.and_then(|peer| member.index_of(peer));

@@ -1,10 +1,10 @@
 //! The state of the election of the Redis primary.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use rumormill_quorum::ballot::{Ballot, Endpoint, PrimaryMode};
+use rumormill_quorum::Primary;
+use rumormill_quorum::ballot::{Ballot, PrimaryMode};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -15,16 +15,7 @@ pub const VACANCY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leave waits for its approval. This covers a change of the voters after another node's leave.
 const LEAVE_APPROVAL_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The member that executes Redis commands.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Primary {
-    pub name: Arc<str>,
-    /// The term.
-    pub since: u64,
-    pub endpoint: Endpoint,
-}
-
-/// What the election task publishes.
+/// What the election publishes.
 #[derive(Clone, Debug)]
 pub struct ElectionStatus {
     pub ballot: Arc<Ballot>,
@@ -84,12 +75,9 @@ impl ElectionStatus {
 #[derive(Debug, Default)]
 pub struct PrimaryRole {
     pub(crate) mode: PrimaryMode,
-    /// The time of the core's clock, in microseconds, until which a primary may execute. The election task keeps
-    /// extending it, so that a process that was suspended does not execute before it has checked its followers.
-    pub lease_us: AtomicU64,
     /// Each forwarded connection holds a receiver, so that shutdown can wait for its last replies.
     pub forwarded: watch::Sender<()>,
-    /// Each request to leave holds a receiver, to which the election task sends its verdicts. `None` starts a new check.
+    /// Each request to leave holds a receiver, to which the election sends its verdicts. `None` starts a new check.
     pub(crate) leave: watch::Sender<Option<Result<(), String>>>,
 }
 

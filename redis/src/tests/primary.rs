@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rumormill_cluster::front_end::access::Tokens;
@@ -23,6 +22,8 @@ use crate::sentinel;
 
 const SECOND: Duration = Duration::from_secs(1);
 
+thread_local!(static FIRST_NODE_SUSPENDED: Cell<Duration> = const { Cell::new(Duration::ZERO) });
+
 /// A node whose clients are taken to the primary.
 struct Node {
     supervisor: Supervisor,
@@ -35,9 +36,10 @@ struct Node {
 impl Node {
     fn start(network: &Network, port: u16, mode: PrimaryMode, tokens: Option<&str>) -> Self {
         let name = format!("n{port}");
+        let suspended = if port == 1 { || FIRST_NODE_SUSPENDED.get() } else { || Duration::ZERO };
         let core = rumormill_core::Config { gossip_interval_ms: Some(1_650), incarnation: 1, ..Default::default() };
         let config = Config {
-            clock: Clock::simulated(START_US),
+            clock: Clock::simulated(START_US).with_suspends(suspended),
             seeds: vec![first_node()],
             expected_members: 3,
             primary_mode: mode,
@@ -378,7 +380,7 @@ async fn a_resumed_primary_checks_its_followers_before_it_executes() {
     client.expect("PING => +PONG").await;
 
     // After a suspension, the lease has run out.
-    one.supervisor.handle().status().role.lease_us.store(0, Relaxed);
+    FIRST_NODE_SUSPENDED.set(3 * SECOND);
     client.send("SET a 1\r\n").await;
     assert!(timeout(SECOND / 2, client.reply()).await.is_err());
 

@@ -1,28 +1,42 @@
-//! The rules of the election, without I/O. `docs/internals/service.md` lists them under the same numbers.
-//! The [parent module](super) states the safety rules, which have names.
+//! The rules of the election. `docs/internals/service.md` lists them under the same numbers.
+//! [`Rule`] states the safety rules, which have names.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill_quorum::ballot::{Ballot, Claim, Endpoint, Frontiers, Level, PrimaryMode, Voters};
+use crate::ballot::{Ballot, Claim, Endpoint, Frontiers, Level, PrimaryMode, Voters};
 
-use crate::quorum::Mandate;
+use crate::rule::Rule;
 
 /// How long a candidate or a primary that hands over waits for all linked members.
-pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this uptime, the failure detectors of all members have dropped the previous process.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// With `any`, this uptime replaces the majority.
 const ALONE_TIME: Duration = Duration::from_secs(10);
 
+/// The progress of this node in the term that it leads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Mandate {
+    /// The node leads no term, or has not taken over yet.
+    #[default]
+    Pending,
+    Serving {
+        /// Some replies are waiting for their confirmation.
+        holds_replies: bool,
+    },
+    /// The term has ended, and the election has yet to withdraw the claim.
+    Lost,
+}
+
 /// A linked member that votes.
 #[derive(Clone, Debug)]
-pub(super) struct Link {
-    pub(super) name: Arc<str>,
-    pub(super) ballot: Arc<Ballot>,
+pub(crate) struct Link {
+    pub(crate) name: Arc<str>,
+    pub(crate) ballot: Arc<Ballot>,
     /// This node stores everything that the member has offered.
-    pub(super) is_received: bool,
+    pub(crate) is_received: bool,
 }
 
 /// The part of a [`Link`] that is counted. This node has one too.
@@ -34,18 +48,18 @@ struct Participant<'a> {
 
 /// What a node knows in one step.
 #[derive(Clone, Debug, Default)]
-pub(super) struct View {
-    pub(super) links: Vec<Link>,
-    pub(super) stored: Frontiers,
-    pub(super) majority: usize,
+pub(crate) struct View {
+    pub(crate) links: Vec<Link>,
+    pub(crate) stored: Frontiers,
+    pub(crate) majority: usize,
     /// If writes are confirmed, these replace the majority.
-    pub(super) voters: Option<Arc<Voters>>,
-    pub(super) mandate: Mandate,
-    pub(super) is_ready: bool,
-    pub(super) is_resigning: bool,
-    pub(super) is_linked_to_all: bool,
-    pub(super) uptime: Duration,
-    pub(super) wall_us: u64,
+    pub(crate) voters: Option<Arc<Voters>>,
+    pub(crate) mandate: Mandate,
+    pub(crate) is_ready: bool,
+    pub(crate) is_resigning: bool,
+    pub(crate) is_linked_to_all: bool,
+    pub(crate) uptime: Duration,
+    pub(crate) wall_us: u64,
 }
 
 impl View {
@@ -56,43 +70,51 @@ impl View {
 
 /// Why a primary has withdrawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Withdrawal {
+pub enum Withdrawal {
     HandedOver,
     /// The hand-over has timed out, or no member was linked.
     Unconfirmed,
     Deposed,
 }
 
+/// How far this node's own claim has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The node makes no claim, or too few members follow it.
+    Unchosen,
+    /// The claim has had enough followers to ask them for their votes, as after Raft's pre-vote.
+    Chosen,
+    /// The primary has stopped executing.
+    HandingOver,
+}
+
 /// One node's state in the election.
 #[derive(Debug)]
-pub(super) struct Election {
+pub(crate) struct Election {
     name: Arc<str>,
     mode: PrimaryMode,
-    pub(super) ballot: Ballot,
-    /// The primary has stopped executing, and is handing over.
-    is_frozen: bool,
+    pub(crate) ballot: Ballot,
+    stage: Stage,
     /// The uptime at which the node began to follow its claim, or to hand over.
-    pub(super) waits_since: Duration,
+    pub(crate) waits_since: Duration,
     highest_term: u64,
-    /// The claim has had enough followers to ask them for their votes.
-    is_chosen: bool,
 }
 
 impl Election {
-    pub(super) fn new(name: Arc<str>, mode: PrimaryMode, endpoint: Option<Endpoint>) -> Self {
+    pub(crate) fn new(name: Arc<str>, mode: PrimaryMode, endpoint: Option<Endpoint>) -> Self {
         let ballot = Ballot { endpoint, ..Ballot::default() };
-        Self { name, mode, ballot, is_frozen: false, waits_since: Duration::ZERO, highest_term: 0, is_chosen: false }
+        Self { name, mode, ballot, stage: Stage::Unchosen, waits_since: Duration::ZERO, highest_term: 0 }
     }
 
     /// The claim under which this node may execute commands.
-    pub(super) fn term(&self) -> Option<&Claim> {
-        self.ballot.claim_of(&self.name).filter(|claim| claim.is_elected() && !self.is_frozen)
+    pub(crate) fn term(&self) -> Option<&Claim> {
+        self.ballot.claim_of(&self.name).filter(|claim| claim.is_elected() && self.stage == Stage::Chosen)
     }
 
     /// The term for which this node may collect votes and confirmations.
-    pub(super) fn chosen_term(&self) -> Option<u64> {
+    pub(crate) fn chosen_term(&self) -> Option<u64> {
         let claim = self.ballot.claim_of(&self.name)?;
-        self.is_chosen.then_some(claim.since)
+        (self.stage != Stage::Unchosen).then_some(claim.since)
     }
 
     /// Whether enough members satisfy `counts`, among the linked ones and this node.
@@ -103,7 +125,7 @@ impl Election {
             ballot: &link.ballot,
             is_received: link.is_received,
         });
-        let counted: HashMap<_, _> =
+        let counted: BTreeMap<_, _> =
             linked.chain([own]).filter(counts).map(|member| (member.name, member.ballot)).collect();
 
         match &view.voters {
@@ -123,9 +145,8 @@ impl Election {
         view.ballots().chain([&self.ballot]).any(is_incomplete) && view.ballots().any(is_better)
     }
 
-    /// Applies the rules once. A step that ends a term neither follows nor offers, so whatever the node offers later
-    /// includes all writes of the term (rule *Complete offer*).
-    pub(super) fn step(&mut self, view: &View) -> Option<Withdrawal> {
+    /// Applies the rules once.
+    pub(crate) fn step(&mut self, view: &View) -> Option<Withdrawal> {
         self.retract_rolled_back(view);
         for ballot in view.ballots().chain([&self.ballot]) {
             let claimed = ballot.follows.as_ref().map_or(0, |claim| claim.since);
@@ -133,7 +154,7 @@ impl Election {
             self.highest_term = self.highest_term.max(claimed).max(voted);
         }
         self.ballot.is_eligible = self.is_eligible(view);
-        self.ballot.is_settled |= view.is_linked_to_all || view.uptime >= SETTLE_TIME;
+        self.ballot.is_settled |= view.is_linked_to_all || view.uptime >= SETTLE_TIME || !Rule::SettledVotes.is_on();
 
         let Some(claim) = self.ballot.claim_of(&self.name).cloned() else {
             self.follow(view);
@@ -146,8 +167,7 @@ impl Election {
 
         self.ballot.follows = None;
         self.ballot.offered = None;
-        self.is_frozen = false;
-        self.is_chosen = false;
+        self.stage = Stage::Unchosen;
         was_elected.then_some(withdrawal)
     }
 
@@ -155,7 +175,7 @@ impl Election {
     /// were rolled back.
     fn retract_rolled_back(&mut self, view: &View) {
         let Some(offered) = &mut self.ballot.offered else { return };
-        let stored: HashMap<_, _> = view.stored.iter().copied().collect();
+        let stored: BTreeMap<_, _> = view.stored.iter().copied().collect();
         *offered = offered.iter().filter_map(|(row, offer)| Some((*row, *offer.min(stored.get(row)?)))).collect();
     }
 
@@ -164,7 +184,7 @@ impl Election {
         if !view.is_ready {
             return false;
         }
-        if view.voters.is_some() && !self.is_chosen && self.has_better_successor(view) {
+        if view.voters.is_some() && self.stage == Stage::Unchosen && self.has_better_successor(view) {
             return false;
         }
 
@@ -212,9 +232,11 @@ impl Election {
 
     /// Advances this node's own claim. Returns the reason if the node has to withdraw it.
     fn lead(&mut self, mut claim: Claim, view: &View) -> Option<Withdrawal> {
-        self.is_chosen |= self.has_enough_followers(&claim, view);
+        if self.stage == Stage::Unchosen && self.has_enough_followers(&claim, view) {
+            self.stage = Stage::Chosen;
+        }
 
-        let has_taken_over = self.is_chosen && matches!(view.mandate, Mandate::Serving { .. });
+        let has_taken_over = self.stage != Stage::Unchosen && matches!(view.mandate, Mandate::Serving { .. });
         if claim.is_elected() || has_taken_over {
             let has_majority = self.is_majority(view, |member| member.ballot.supports(&claim));
             claim.level = if has_majority { Level::Majority } else { Level::Minority };
@@ -256,8 +278,9 @@ impl Election {
     fn is_deposed(&self, claim: &Claim, view: &View) -> bool {
         let mut followed = view.ballots().filter_map(|ballot| ballot.follows.as_ref());
         let is_outranked = followed.any(|other| other > claim && other.name != self.name);
-        // Rule *Majority*.
-        let has_lost_majority = claim.level == Level::Minority && self.mode == PrimaryMode::Majority;
+        // Rule *Check quorum*.
+        let has_lost_majority =
+            claim.level == Level::Minority && self.mode == PrimaryMode::Majority && Rule::CheckQuorum.is_on();
         let is_ineligible_candidate = claim.level == Level::Candidate && !self.ballot.is_eligible;
 
         is_outranked || view.mandate == Mandate::Lost || has_lost_majority || is_ineligible_candidate
@@ -265,17 +288,17 @@ impl Election {
 
     /// Rule 6: a primary that resigns or is not ready stops executing, and withdraws once the others store its writes.
     fn hand_over(&mut self, view: &View) -> Option<Withdrawal> {
-        if !self.is_frozen {
+        if self.stage != Stage::HandingOver {
             let has_successor = view.ballots().any(|ballot| ballot.is_eligible);
-            self.is_frozen = view.is_resigning || (!view.is_ready && has_successor);
-            if self.is_frozen {
+            if view.is_resigning || (!view.is_ready && has_successor) {
+                self.stage = Stage::HandingOver;
                 self.waits_since = view.uptime;
+                // The gate closes in this step, so the offer has all commands of the term.
+                self.ballot.offered = Some(view.stored.clone());
             }
-            // Rule *Complete offer*: `view.stored` was read while commands were still running.
             return None;
         }
 
-        self.ballot.offered.get_or_insert_with(|| view.stored.clone());
         let claim = self.ballot.follows.as_ref()?;
         let holds_replies = view.mandate == Mandate::Serving { holds_replies: true };
         let is_delivered = view.ballots().all(|ballot| ballot.supports(claim) && ballot.has_received);
@@ -289,7 +312,7 @@ impl Election {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rumormill_quorum::ballot::{ConfirmedRound, Standing, VoterSet};
+    use crate::ballot::{ConfirmedRound, Standing, VoterSet};
 
     /// Three members that exchange their ballots instantly, and store each other's changes unless `lags` is set.
     struct Trio {

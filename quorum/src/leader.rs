@@ -2,9 +2,11 @@
 //! [takes over](take_over) from the earlier terms.
 //!
 //! All times are microseconds on the core's monotonic clock, except for timestamps and their ceiling.
-//! The [parent module](super) states the rules that the comments name.
+//! [`Rule`] states the rules that the comments name.
 
 mod take_over;
+#[cfg(test)]
+mod tests;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,20 +14,20 @@ use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now, ServiceApi as _, Ticket, Unconfirmed};
-use rumormill_quorum::ballot::{Progress, VoterSet, Voters};
-use tokio::sync::{oneshot, watch};
 
 use self::take_over::Merge;
-use super::Recipient;
-use super::asks::Asks;
-use super::line::{Line, Writer};
-use super::record::{Record, random_id};
-use super::roster::Roster;
-use super::window::{Mark, Window};
-use super::wire::{Answer, Request, Round, Rows, frontiers, push};
+use crate::asks::Asks;
+use crate::ballot::{Progress, VoterSet, Voters};
+use crate::line::{Line, Writer};
+use crate::random::Random;
+use crate::record::Record;
+use crate::roster::Roster;
+use crate::rule::Rule;
+use crate::window::{Mark, Window};
+use crate::wire::{Answer, Request, Round, Rows, frontiers, push};
 
 /// A term ends after this long without progress.
-pub(super) const STALL_TIMEOUT_US: u64 = 4_000_000;
+pub(crate) const STALL_TIMEOUT_US: u64 = 4_000_000;
 /// Each unconfirmed change extends that time up to a limit, because members merge a transaction in one step.
 const EXTENSION_PER_CHANGE_US: u64 = 100;
 const EXTENSION_MAX_US: u64 = 30_000_000;
@@ -49,16 +51,34 @@ const COMMAND_STAMPS: u64 = 1_000_000;
 /// The ceiling is not renewed after this long without a write, so that idle disks stay idle.
 const IDLE_TIMEOUT_US: u64 = 60_000_000;
 
-/// The replies of one batch of commands. Each connection has a bounded number.
-#[derive(Debug)]
-pub(super) struct Waiter {
-    pub(super) change: Ticket,
-    pub(super) only_deletes: bool,
-    pub(super) recipient: Recipient,
-    pub(super) reply: oneshot::Sender<()>,
+/// Where the replies of a batch go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recipient {
+    /// A client of this node.
+    Client,
+    /// The member that has forwarded the client.
+    EntryNode,
 }
 
-impl Waiter {
+/// What a leader has to know about the connections.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Traffic {
+    /// Requests may be queued behind a long transfer.
+    pub is_transmitting: bool,
+    /// A client is waiting for [`Voter::copies`](crate::Voter::copies).
+    pub awaits_copies: bool,
+}
+
+/// The replies of one batch of commands. Each connection has a bounded number.
+#[derive(Debug)]
+pub(crate) struct Waiter<R> {
+    pub(crate) change: Ticket,
+    pub(crate) only_deletes: bool,
+    pub(crate) recipient: Recipient,
+    pub(crate) reply: R,
+}
+
+impl<R> Waiter<R> {
     /// Whether the batch is neither durable on this node nor rolled back.
     fn awaits_disk(&self, member: &Member<Heap>) -> bool {
         member.is_durable(self.change) == Ok(false)
@@ -67,31 +87,34 @@ impl Waiter {
 
 /// The line that the leader's own replica is in.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct OwnLine {
-    pub(super) term: Option<u64>,
-    pub(super) is_saved: bool,
+pub(crate) struct OwnLine {
+    pub(crate) term: Option<u64>,
+    pub(crate) is_saved: bool,
 }
 
 /// See the [module](self).
-#[derive(Debug, Default)]
-pub(super) struct Leader {
-    pub(super) term: u64,
+#[derive(Debug)]
+pub(crate) struct Leader<R> {
+    pub(crate) term: u64,
     /// See [`Request::claim`].
-    claim: u64,
-    pub(super) roster: Roster,
+    pub(crate) claim: u64,
+    /// The family of the voters, if this term founds them.
+    new_family: u64,
+    pub(crate) traffic: Traffic,
+    pub(crate) roster: Roster,
     /// The latest answer of each member, including this node.
-    answers: BTreeMap<Arc<str>, Answer>,
+    pub(crate) answers: BTreeMap<Arc<str>, Answer>,
 
     /// The progress of the take-over, by the id of each voter's storage. A member that returns with other storage has
     /// another state, which has to be merged again.
     merges: BTreeMap<u64, Merge>,
     /// See [`Request::best_base`].
     best_base: Option<u64>,
-    pub(super) own_line: OwnLine,
+    pub(crate) own_line: OwnLine,
     /// The line of this term, from the take-over on.
-    pub(super) line: Option<Line>,
+    pub(crate) line: Option<Line>,
     /// Full stores prevent the take-over, or full stores or disks any confirmation.
-    pub(super) is_blocked: bool,
+    pub(crate) is_blocked: bool,
 
     /// The voters in force.
     voters: Arc<Voters>,
@@ -132,24 +155,62 @@ pub(super) struct Leader {
     extension_us: u64,
 
     /// The batches that no round includes yet.
-    pub(super) unsent: VecDeque<Waiter>,
+    pub(crate) unsent: VecDeque<Waiter<R>>,
     /// The other batches, each with the id of its round.
-    sent: VecDeque<(u64, Waiter)>,
-    pub(super) asks: Asks,
+    sent: VecDeque<(u64, Waiter<R>)>,
+    /// The replies that may leave.
+    pub(crate) released: Vec<R>,
+    pub(crate) asks: Asks,
     /// For `WAIT`: the sequence number that each other member has confirmed.
-    pub(super) copies: watch::Sender<Vec<u64>>,
+    pub(crate) copies: Vec<u64>,
 }
 
 fn latest_mark(member: &Member<Heap>) -> Mark {
     Mark { seq: member.latest_change(), bytes: member.written_bytes() }
 }
 
-impl Leader {
-    pub(super) fn new(term: u64, window: Window, now: u64) -> Self {
-        Self { term, window, claim: random_id(), is_urgent: true, started_at: now, written_at: now, ..Self::default() }
+impl<R> Leader<R> {
+    pub(crate) fn new(term: u64, window: Window, random: &mut Random, now: u64) -> Self {
+        Self {
+            term,
+            claim: random.id(),
+            new_family: random.id(),
+            traffic: Traffic::default(),
+            roster: Roster::default(),
+            answers: BTreeMap::new(),
+            merges: BTreeMap::new(),
+            best_base: None,
+            own_line: OwnLine::default(),
+            line: None,
+            is_blocked: false,
+            voters: Arc::default(),
+            voters_since: 0,
+            floor_us: 0,
+            ceiling_us: 0,
+            awaits_ceiling: false,
+            window,
+            sent_seq: 0,
+            latest_id: 0,
+            awaited_id: 0,
+            confirmed_id: 0,
+            is_urgent: true,
+            started_at: now,
+            sent_at: 0,
+            broadcast_at: 0,
+            written_at: now,
+            progress_at: 0,
+            transmitted_at: 0,
+            round_trip_us: 0,
+            extension_us: 0,
+            unsent: VecDeque::new(),
+            sent: VecDeque::new(),
+            released: Vec::new(),
+            asks: Asks::default(),
+            copies: Vec::new(),
+        }
     }
 
-    pub(super) fn set_roster(&mut self, roster: Roster) {
+    pub(crate) fn set_roster(&mut self, roster: Roster) {
         self.asks.retain(&roster.members);
         if self.has_taken_over() && roster.full_disks.block_writes != self.roster.full_disks.block_writes {
             self.is_blocked = roster.full_disks.block_writes;
@@ -157,7 +218,7 @@ impl Leader {
         self.roster = roster;
     }
 
-    pub(super) fn has_taken_over(&self) -> bool {
+    pub(crate) fn has_taken_over(&self) -> bool {
         self.line.is_some()
     }
 
@@ -169,7 +230,7 @@ impl Leader {
     /// Rule *Best base*: until a round is confirmed, a later claimant may continue from an earlier term, with commands
     /// that this node is missing. Not even a read may show their absence before that. The commands of this term also
     /// need a saved line, or nothing would mark them as late after a crash.
-    pub(super) fn serves(&self) -> bool {
+    pub(crate) fn serves(&self) -> bool {
         let is_in_line = self.own_line.term == Some(self.term) && self.own_line.is_saved;
         (self.writer().is_some() && is_in_line) || self.is_blocked
     }
@@ -180,18 +241,18 @@ impl Leader {
     }
 
     /// The followers that may be in an earlier line.
-    pub(super) fn unsealed(&self) -> Vec<Arc<str>> {
+    pub(crate) fn unsealed(&self) -> Vec<Arc<str>> {
         let is_unsealed = |answer: &Answer| answer.line.is_some_and(|term| term < self.term);
         let followers = self.roster.followers.iter().filter(|_| self.has_taken_over());
         followers.filter(|name| self.answers.get(*name).is_none_or(is_unsealed)).cloned().collect()
     }
 
     /// Removes the asks that a quorum has confirmed, and returns their members and ids.
-    pub(super) fn take_confirmed_asks(&mut self) -> Vec<(Arc<str>, u64)> {
+    pub(crate) fn take_confirmed_asks(&mut self) -> Vec<(Arc<str>, u64)> {
         self.asks.take_confirmed(self.confirmed_id)
     }
 
-    pub(super) fn holds_replies(&self) -> bool {
+    pub(crate) fn holds_replies(&self) -> bool {
         !self.unsent.is_empty() || !self.sent.is_empty()
     }
 
@@ -199,7 +260,7 @@ impl Leader {
         self.has_taken_over() && !self.is_blocked
     }
 
-    pub(super) fn is_window_full(&self, member: &Member<Heap>) -> bool {
+    pub(crate) fn is_window_full(&self, member: &Member<Heap>) -> bool {
         self.is_confirming() && self.window.percent_used(latest_mark(member)) >= 100
     }
 
@@ -212,7 +273,7 @@ impl Leader {
     }
 
     /// Accounts for the latest changes.
-    pub(super) fn update_window(&mut self, member: &Member<Heap>) {
+    pub(crate) fn update_window(&mut self, member: &Member<Heap>) {
         // No round confirms these changes. If they stayed in the window, it could be full from the start, with more
         // changes than one message can carry.
         if !self.is_confirming() {
@@ -222,7 +283,7 @@ impl Leader {
     }
 
     /// The changes that have to travel together.
-    pub(super) fn unconfirmed(&self, member: &Member<Heap>) -> Option<Unconfirmed> {
+    pub(crate) fn unconfirmed(&self, member: &Member<Heap>) -> Option<Unconfirmed> {
         self.is_confirming().then(|| Unconfirmed {
             node: member.me(),
             epoch: member.own_epoch(),
@@ -233,7 +294,7 @@ impl Leader {
     }
 
     /// Prepares for a command, and returns whether it may take its timestamps now.
-    pub(super) fn prepare_command(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
+    pub(crate) fn prepare_command(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
         if self.has_new_epoch(member) {
             return false;
         }
@@ -248,6 +309,9 @@ impl Leader {
     /// Rule *Ceiling*: lifts the clock above the earlier terms, and asks for a higher ceiling in time. Returns whether
     /// a command's timestamps fit below the confirmed ceiling.
     fn renew_ceiling(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
+        if !Rule::Ceiling.is_on() {
+            return true;
+        }
         let clock_us = member.raise_clock(now, Some(self.floor_us));
 
         // A sole voter needs no ceiling, because it has no successor.
@@ -267,7 +331,7 @@ impl Leader {
     }
 
     /// When the next request is due.
-    pub(super) fn due_at(&self, member: &Member<Heap>) -> u64 {
+    pub(crate) fn due_at(&self, member: &Member<Heap>) -> u64 {
         let has_writes = self.unsent.front().is_some_and(|waiter| !waiter.awaits_disk(member))
             || self.has_asks()
             || self.is_window_filling(member);
@@ -294,7 +358,7 @@ impl Leader {
         let mut followers: Vec<_> = self.roster.followers.iter().cloned().collect();
 
         // `WAIT` counts every follower.
-        let is_awaited_by_client = self.copies.receiver_count() > 0;
+        let is_awaited_by_client = self.traffic.awaits_copies;
         // An entry node has to get a write before its reply, because the client may continue over HTTP on that node.
         let has_forwarded_write = self.unsent.iter().any(|waiter| waiter.recipient == Recipient::EntryNode);
         let is_overdue = self.sent_at >= self.broadcast_at + SPARE_INTERVAL_US;
@@ -319,7 +383,7 @@ impl Leader {
     }
 
     /// Builds the next request, and pushes the changes that it asks about. Also returns who has to get it.
-    pub(super) fn build_request(
+    pub(crate) fn build_request(
         &mut self,
         record: &mut Record,
         member: &mut Member<Heap>,
@@ -382,7 +446,7 @@ impl Leader {
         (Request { claim: self.claim, id, record, round, best_base: self.best_base }, receivers)
     }
 
-    pub(super) fn receive(&mut self, from: Arc<str>, answer: Answer, record: &mut Record) {
+    pub(crate) fn receive(&mut self, from: Arc<str>, answer: Answer, record: &mut Record) {
         // A late answer to an earlier claim is no vote in this term, and its ids may come from the clock of an earlier
         // process, so it could confirm rounds that its sender has never received.
         if answer.claim != self.claim {
@@ -397,7 +461,7 @@ impl Leader {
             record.term = record.term.max(term).max(self.term.saturating_add(1));
         }
 
-        // Rules *Take-over* and *Ceiling*: the votes report the newest voters and the highest ceiling.
+        // Rules *Leader completeness* and *Ceiling*: the votes report the newest voters and the highest ceiling.
         if let Some(vote) = &answer.vote
             && !self.has_taken_over()
         {
@@ -416,7 +480,7 @@ impl Leader {
 
     /// Whether a member has saved the voters in force, and stores a round that was sent under them.
     ///
-    /// Rule *Joint change* needs both. A member that has not saved the voters can forget them in a restart, and help to
+    /// Rule *Joint consensus* needs both. A member that has not saved the voters can forget them in a restart, and help to
     /// elect a successor by the old voters alone, who may be missing what the new ones have confirmed.
     fn is_current(&self, answer: &Answer) -> bool {
         answer.rank == self.voters.rank && answer.stored.id >= self.voters_since
@@ -434,18 +498,17 @@ impl Leader {
         heard_id >= self.voters_since.max(1)
     }
 
-    /// Acts on the answers. `is_transmitting` means that requests may be queued behind a long transfer.
+    /// Acts on the answers.
     ///
     /// # Errors
     /// Why the term has ended.
-    pub(super) fn advance(
+    pub(crate) fn advance(
         &mut self,
         record: &mut Record,
         member: &mut Member<Heap>,
         now: Now,
-        is_transmitting: bool,
     ) -> Result<(), &'static str> {
-        // Rule *Fencing*. Voters of this term that this leader has not issued end it too. Either another claimant has
+        // Rule *Stale term*. Voters of this term that this leader has not issued end it too. Either another claimant has
         // won the term, or the voters were dissolved, and new ones need not overlap with this leader's quorums.
         let has_other_voters = record.voters != self.voters;
         if record.term > self.term || (has_other_voters && record.voters.term() >= self.term) {
@@ -469,7 +532,7 @@ impl Leader {
         let now = now.at.as_micros();
         self.release_replies(now);
 
-        if is_transmitting {
+        if self.traffic.is_transmitting {
             self.transmitted_at = now;
         }
 
@@ -491,8 +554,7 @@ impl Leader {
             let is_confirmed = id <= self.confirmed_id;
             let frees_space = waiter.only_deletes && !self.roster.full_disks.block_writes;
             if is_confirmed || frees_space {
-                // The connection may have closed.
-                let _ = waiter.reply.send(());
+                self.released.push(waiter.reply);
             }
         }
     }
@@ -554,9 +616,10 @@ impl Leader {
         }
 
         let others = self.answers.iter().filter(|(name, answer)| ***name != *me && answer.stored.id > 0);
-        self.copies.send_replace(others.map(|(_, answer)| answer.stored.seq).collect());
+        self.copies.clear();
+        self.copies.extend(others.map(|(_, answer)| answer.stored.seq));
 
-        // Rule *Joint change*: each step waits until a quorum has confirmed the previous one. Otherwise the old and the
+        // Rule *Joint consensus*: each step waits until a quorum has confirmed the previous one. Otherwise the old and the
         // new voters could each elect a primary without the other.
         if stored_id > 0 {
             self.change_voters(record);
@@ -608,7 +671,8 @@ impl Leader {
         // Without an active majority of the new voters, no further round would be confirmed.
         let active = new.keys().filter(|name| active_storage(name).is_some()).count();
         if 2 * active > new.len() {
-            self.issue_voters(record, voters.version() + 1, voters.new.clone(), new);
+            let old = if Rule::JointConsensus.is_on() { voters.new.clone() } else { new.clone() };
+            self.issue_voters(record, voters.version() + 1, old, new);
         }
     }
 }

@@ -1,60 +1,19 @@
-//! What a voter must remember across restarts, and the two files that store it.
+//! The two files that store what a voter must remember across restarts.
 //!
 //! The files have the same contents. They are overwritten one after the other, so a power cut damages at most one, and
 //! in place, so that a node can still vote when its disk is full.
 
 use std::fs::{self, OpenOptions};
-use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use rumormill_quorum::ballot::Voters;
+use rumormill_quorum::{Descent, Loaded, Save, Saved};
 use rumormill_store::{LogFile, sync};
-use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::line::Descent;
-use super::roster::Kinds;
-
 const FILES: [&str; 2] = ["voter.1", "voter.2"];
-
-/// Each field only grows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
-    pub(super) term: u64,
-    /// The highest timestamp that a primary has asked to use.
-    pub(super) ceiling_us: u64,
-    pub(super) voters: Arc<Voters>,
-}
-
-impl Record {
-    pub(super) fn merge(&mut self, other: &Self) {
-        // Voters prove that their term has begun, so rule *Fencing* applies to it even if no request has arrived.
-        self.term = self.term.max(other.term).max(other.voters.term());
-        self.ceiling_us = self.ceiling_us.max(other.ceiling_us);
-        self.voters = Arc::clone((&self.voters).max(&other.voters));
-    }
-}
-
-/// A random number other than 0.
-pub(super) fn random_id() -> u64 {
-    RandomState::new().hash_one(0) | 1
-}
-
-/// All that a member saves, except for the id of its storage.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Saved {
-    #[serde(flatten)]
-    pub(super) record: Record,
-    #[serde(default)]
-    pub(super) descent: Descent,
-    /// The kinds of the voters, because one that is down cannot tell the next process.
-    #[serde(default, rename = "transient")]
-    pub(super) kinds: Arc<Kinds>,
-}
 
 /// The inode and the creation time of a log. Both change when a directory is restored from a copy, and neither when
 /// the log is renamed.
@@ -84,7 +43,7 @@ fn render(entry: &Entry) -> io::Result<String> {
 }
 
 /// Returns what was saved, and the id of the storage unless the directory is a copy, which may be missing writes.
-pub(super) fn load(folder: &Path) -> Option<(Saved, Option<u64>)> {
+pub(super) fn load(folder: &Path) -> Option<Loaded> {
     let log = origin(folder, LogFile::Current);
 
     // The first file is written first, so if it is intact, it is never older than the second.
@@ -98,23 +57,30 @@ pub(super) fn load(folder: &Path) -> Option<(Saved, Option<u64>)> {
 
         let (mut saved, storage, saved_in) = second.unwrap_or(first);
         if saved_in == log {
-            return Some((saved, Some(storage)));
+            return Some(Loaded { saved, storage: Some(storage) });
         }
 
         // The log may have been copied at another time. It stays in its line, because it can have late commands.
         saved.descent.base = 0;
-        Some((saved, None))
+        Some(Loaded { saved, storage: None })
     })
 }
 
 /// Blocks until the record is durable.
-pub(super) fn save(folder: &Path, saved: &Saved, storage: u64) -> io::Result<()> {
+pub(super) fn write_save(folder: &Path, Save { saved, storage, replaces }: &Save) -> io::Result<()> {
+    match replaces {
+        Some(old) => swap_logs(folder, old, saved, *storage),
+        None => save(folder, saved, *storage),
+    }
+}
+
+fn save(folder: &Path, saved: &Saved, storage: u64) -> io::Result<()> {
     write(folder, &render(&(saved.clone(), storage, origin(folder, LogFile::Current)))?)
 }
 
 /// Rule *Swap*: replaces the current log, which `old` describes, by the next one. The record first describes both, so
 /// that the rename switches the log and its descent in one step. After an error, the call can be repeated.
-pub(super) fn swap_logs(folder: &Path, old: &Descent, saved: &Saved, storage: u64) -> io::Result<()> {
+fn swap_logs(folder: &Path, old: &Descent, saved: &Saved, storage: u64) -> io::Result<()> {
     if let Some(next) = origin(folder, LogFile::Next) {
         let current = (Saved { descent: old.clone(), ..saved.clone() }, storage, origin(folder, LogFile::Current));
         write(folder, &(render(&current)? + &render(&(saved.clone(), storage, Some(next)))?))?;
@@ -142,11 +108,16 @@ fn write(folder: &Path, text: &str) -> io::Result<()> {
 mod tests {
     use std::path::PathBuf;
 
-    use super::super::line::Line;
-    use super::*;
     use rumormill_quorum::stamp::LineId;
+    use rumormill_quorum::{Line, Record};
+
+    use super::*;
 
     const STORAGE: u64 = 5;
+
+    fn load(folder: &Path) -> Option<(Saved, Option<u64>)> {
+        super::load(folder).map(|loaded| (loaded.saved, loaded.storage))
+    }
 
     /// A new directory with a log.
     fn folder(test: &str) -> PathBuf {
@@ -159,7 +130,7 @@ mod tests {
     /// The record of a member that has stored a round of `term`.
     fn in_term(term: u64) -> Saved {
         let descent = Descent { line: Some(Line::unconfirmed(LineId { family: 9, term })), base: term };
-        Saved { record: Record { term, ..Record::default() }, descent, kinds: Arc::default() }
+        Saved { record: Record { term, ..Record::default() }, descent, ..Saved::default() }
     }
 
     #[test]

@@ -1,16 +1,18 @@
 //! Every member's side of a term, including the leader's: it votes, and confirms rounds once they are durable.
 //!
-//! The [parent module](super) states the rules that the comments name.
+//! [`Rule`] states the rules that the comments name.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now, ServiceApi as _, Unconfirmed};
-use rumormill_quorum::ballot::{ConfirmedRound, Frontiers};
 
-use super::record::{Record, random_id};
-use super::wire::{Answer, Request, Round, Rows, StoredRound, Vote, frontiers, push, stores};
+use crate::ballot::{ConfirmedRound, Frontiers};
+use crate::random::Random;
+use crate::record::Record;
+use crate::rule::Rule;
+use crate::wire::{Answer, Request, Round, Rows, StoredRound, Vote, frontiers, push, stores};
 
 /// With this many rounds in a queue, a new one replaces the last, whose changes it includes. If the oldest gave way
 /// instead, a member that stays this far behind would never confirm any.
@@ -49,12 +51,12 @@ struct Sample {
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(super) struct Follower {
-    pub(super) leader: Arc<str>,
-    pub(super) term: u64,
+pub(crate) struct Follower {
+    pub(crate) leader: Arc<str>,
+    pub(crate) term: u64,
     answer: Answer,
     /// The answer is sent even if no further round is durable.
-    pub(super) is_due: bool,
+    pub(crate) is_due: bool,
     /// Until the first round: what this node stored when it voted.
     voted: Option<Frontiers>,
     /// The rounds whose changes are still arriving, with their ids.
@@ -63,41 +65,41 @@ pub(super) struct Follower {
     source: Option<Source>,
     sample: Sample,
     /// See [`BEHIND_US`].
-    pub(super) is_behind: bool,
+    pub(crate) is_behind: bool,
     /// The latest value of [`Member::received_holes`].
     received_holes: u64,
     /// The latest durable round. This node has every write that was acknowledged up to it.
-    pub(super) confirmed: Option<ConfirmedRound>,
+    pub(crate) confirmed: Option<ConfirmedRound>,
 }
 
 impl Follower {
     /// Whether a transfer from the latest primary may have ended halfway. Gossip skips an entry that a later one has
     /// superseded, so such a node can have neither, although its frontier covers the first.
     /// A process that has not received a round yet cannot tell, and counts as torn.
-    pub(super) fn is_torn(&self) -> bool {
+    pub(crate) fn is_torn(&self) -> bool {
         self.source.as_ref().is_none_or(|source| source.frontier < source.reported)
     }
 
     /// Forgets all that describes the replica, which another one has replaced. The vote stands.
-    pub(super) fn forget_replica(&mut self) {
+    pub(crate) fn forget_replica(&mut self) {
         let answer = Answer { claim: self.answer.claim, heard: self.answer.heard, ..Answer::default() };
         *self = Self { leader: Arc::clone(&self.leader), term: self.term, answer, ..Self::default() };
     }
 
     /// The term, once one of its rounds is durable.
-    pub(super) fn stored_term(&self) -> Option<u64> {
+    pub(crate) fn stored_term(&self) -> Option<u64> {
         (self.answer.stored.id > 0).then_some(self.term)
     }
 
     /// The changes that the latest primary had not got confirmed. This outlasts its term, for its successor's sake.
-    pub(super) fn unconfirmed(&self, member: &Member<Heap>, bytes_max: impl Fn() -> usize) -> Option<Unconfirmed> {
+    pub(crate) fn unconfirmed(&self, member: &Member<Heap>, bytes_max: impl Fn() -> usize) -> Option<Unconfirmed> {
         let source = self.source.as_ref()?;
         let node = member.index_of(&source.name)?;
         Some(Unconfirmed { node, epoch: source.epoch, after: source.confirmed?, bytes: None, bytes_max: bytes_max() })
     }
 
     /// Returns a refusal if this node has seen a later term, or has already voted in this one.
-    pub(super) fn receive(
+    pub(crate) fn receive(
         &mut self,
         from: &Arc<str>,
         request: Request,
@@ -107,12 +109,12 @@ impl Follower {
         let Request { claim, id, record: Record { term, .. }, .. } = request;
         let is_new_claim = claim != self.answer.claim;
 
-        // Rules *Fencing* and *One vote*. A round is no request for a vote: its sender has already won the term.
+        // Rules *Stale term* and *One vote*. A round is no request for a vote: its sender has already won the term.
         // Confirming an earlier term would acknowledge writes that the next primary has not collected, and a second
         // vote would let two claimants take over. The saved term does not show who has got the vote, so a member that
         // has restarted refuses all candidates of that term.
-        let is_earlier_term = term < record.term;
-        let is_second_vote = term == record.term && is_new_claim && request.round.is_none();
+        let is_earlier_term = term < record.term && Rule::StaleTerm.is_on();
+        let is_second_vote = term == record.term && is_new_claim && request.round.is_none() && Rule::OneVote.is_on();
         if is_earlier_term || is_second_vote {
             return Some(Answer { claim, refusal: Some(record.term), ..Answer::default() });
         }
@@ -139,7 +141,7 @@ impl Follower {
         match request.round {
             Some(round) => self.receive_round(from, id, round, member),
             None => {
-                // Rule *Take-over*: the vote counts once the claimant stores all of this. That includes the dormant
+                // Rule *Leader completeness*: the vote counts once the claimant stores all of this. That includes the dormant
                 // rows, in case the claimant has lost its data. The frontiers are those of the first request, or under
                 // steady writes the claimant might never reach them.
                 self.voted.get_or_insert_with(|| frontiers(member, Rows::All));
@@ -184,25 +186,38 @@ impl Follower {
     }
 
     /// Saves the rounds that have arrived, and notes those that are durable. Call it after each message of gossip.
-    pub(super) fn observe(&mut self, member: &mut Member<Heap>, now: Now, has_caught_up: impl Fn() -> bool) {
-        self.save_arrived(member, now, has_caught_up);
+    pub(crate) fn observe(
+        &mut self,
+        member: &mut Member<Heap>,
+        random: &mut Random,
+        now: Now,
+        has_caught_up: impl Fn() -> bool,
+    ) {
+        self.save_arrived(member, random, now, has_caught_up);
 
         // Rule *Confirmation*: only durable rounds count. After a crash this member would keep its storage id and its
         // vote, but not the writes.
-        while let Some(SavingRound { round, .. }) = self.saving.pop_front_if(|saving| member.is_saved(saving.ticket)) {
+        let is_durable = |saving: &mut SavingRound| member.is_saved(saving.ticket) || !Rule::Confirmation.is_on();
+        while let Some(SavingRound { round, .. }) = self.saving.pop_front_if(is_durable) {
             self.answer.stored = round;
             self.confirmed = Some(ConfirmedRound { term: self.term, id: round.id });
             self.is_due = true;
         }
     }
 
-    fn save_arrived(&mut self, member: &mut Member<Heap>, now: Now, has_caught_up: impl Fn() -> bool) {
+    fn save_arrived(
+        &mut self,
+        member: &mut Member<Heap>,
+        random: &mut Random,
+        now: Now,
+        has_caught_up: impl Fn() -> bool,
+    ) {
         // Rule *No gaps*: a torn member has relayed its gaps. Only a round that starts later is sure to include what
         // has superseded them.
         let received_holes = member.received_holes();
-        if received_holes != self.received_holes {
+        if received_holes != self.received_holes && Rule::NoGaps.is_on() {
             self.received_holes = received_holes;
-            self.answer.challenge = Some(random_id());
+            self.answer.challenge = Some(random.id());
             self.is_due = true;
             self.arriving.clear();
         }
@@ -216,10 +231,12 @@ impl Follower {
 
         // Rule *No gaps*: a torn member's frontiers can cover a write of which it has no version. Its confirmation
         // would count as a copy that does not exist. The leader also passes on the writes of other members.
-        if self.is_torn() || self.arriving.is_empty() {
+        if self.arriving.is_empty() {
             return;
         }
-        if member.index_of(&self.leader).is_some_and(|leader| member.awaits_successors_from(leader)) {
+        let awaits_successors =
+            member.index_of(&self.leader).is_some_and(|leader| member.awaits_successors_from(leader));
+        if (self.is_torn() || awaits_successors) && Rule::NoGaps.is_on() {
             return;
         }
 
@@ -235,11 +252,11 @@ impl Follower {
     }
 
     /// Takes the answer to send, if any. `saved` is the durable part of `record`.
-    pub(super) fn poll_answer(&mut self, record: &Record, saved: &Record, member: &Member<Heap>) -> Option<Answer> {
-        // Rule *Fencing*: a round can become durable after this member has learned of a later term, whose claimant does
+    pub(crate) fn poll_answer(&mut self, record: &Record, saved: &Record, member: &Member<Heap>) -> Option<Answer> {
+        // Rule *Stale term*: a round can become durable after this member has learned of a later term, whose claimant does
         // not wait for it. Rule *One vote*: if the term were not saved, this member could vote again after a restart.
-        let follows_latest_term = self.term != 0 && record.term == self.term;
-        let is_term_saved = saved.term == self.term;
+        let follows_latest_term = self.term != 0 && (record.term == self.term || !Rule::StaleTerm.is_on());
+        let is_term_saved = saved.term >= self.term || !Rule::OneVote.is_on();
         if !follows_latest_term || !is_term_saved || !self.is_due {
             return None;
         }
@@ -253,7 +270,7 @@ impl Follower {
             ..Vote::default()
         });
 
-        // Rules *Ceiling* and *Joint change*: the leader acts on these two values, so they have to survive a restart.
+        // Rules *Ceiling* and *Joint consensus*: the leader acts on these two values, so they have to survive a restart.
         Some(Answer { ceiling_us: saved.ceiling_us, rank: saved.voters.rank, vote, ..self.answer })
     }
 }
@@ -261,22 +278,22 @@ impl Follower {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::Clock;
-    use rumormill_quorum::ballot::Voters;
+    use crate::ballot::Voters;
 
     /// A diskless member that receives requests from `n2`.
     struct Voter {
         follower: Follower,
         record: Record,
         member: Member<Heap>,
+        random: Random,
         now: Now,
     }
 
     impl Voter {
         fn new() -> Self {
-            let now = Clock::system().now();
+            let now = Now::monotonic_ms(0);
             let member = Member::join(rumormill_core::Config::default(), "n1", ["n1"], now).unwrap();
-            Self { follower: Follower::default(), record: Record::default(), member, now }
+            Self { follower: Follower::default(), record: Record::default(), member, random: Random::new(1), now }
         }
 
         /// Returns the term in the refusal, if there is one.
@@ -285,7 +302,7 @@ mod tests {
         }
 
         fn observe(&mut self) {
-            self.follower.observe(&mut self.member, self.now, || true);
+            self.follower.observe(&mut self.member, &mut self.random, self.now, || true);
         }
 
         /// The next answer, once the whole record is saved.
@@ -311,7 +328,7 @@ mod tests {
         let mut voter = Voter::new();
         voter.receive(round(5, Vec::new()));
 
-        voter.follower.observe(&mut voter.member, voter.now, || false);
+        voter.follower.observe(&mut voter.member, &mut voter.random, voter.now, || false);
         assert_eq!(voter.follower.poll_answer(&voter.record, &voter.record, &voter.member), None);
 
         assert_eq!(voter.answer().unwrap().stored.id, 5);

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Change, Config, Node, Now, Value};
-use rumormill_quorum::ballot::{ConfirmedRound, VoterSet, Voters};
-use rumormill_quorum::stamp::LineId;
-use tokio::sync::oneshot;
+use rumormill_core::{Change, Config, Instant, Node, Now, Value};
 
-use super::leader::{Leader, OwnLine, Waiter};
-use super::record::Record;
-use super::window::Window;
-use super::wire::{Answer, Request, StoredRound, Vote};
-use super::{Recipient, Roster};
-use crate::clock::Clock;
+use super::{Leader, OwnLine, Recipient, Waiter};
+use crate::ballot::{ConfirmedRound, VoterSet, Voters};
+use crate::random::Random;
+use crate::record::Record;
+use crate::roster::Roster;
+use crate::stamp::LineId;
+use crate::window::Window;
+use crate::wire::{Answer, Request, StoredRound, Vote};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const TERM: u64 = 3;
@@ -37,7 +36,7 @@ fn roster(names: &[&str]) -> Roster {
 
 /// Node `n1`, which has a disk and claims [`TERM`]. All of [`NAMES`] have been voters since the term before.
 struct Claimant {
-    leader: Leader,
+    leader: Leader<()>,
     record: Record,
     node: Node<Heap>,
     /// Stands still unless a test advances it.
@@ -46,13 +45,13 @@ struct Claimant {
 
 impl Claimant {
     fn new() -> Self {
-        let now = Clock::system().now();
+        let now = Now { at: Instant::from_millis(1), wall_us: Some(rumormill_sim::EPOCH_US) };
         let mut node = Node::new(Config { durable: true, ..Config::default() }).unwrap();
         node.recover("n1", NAMES).unwrap().finish(now).unwrap();
 
         let voters = Voters { rank: (TERM - 1, 3), old: voter_set(&NAMES), new: voter_set(&NAMES), family: FAMILY };
         let record = Record { term: TERM, ceiling_us: 0, voters: Arc::new(voters) };
-        let mut leader = Leader::new(TERM, Window::new(0), now.at.as_micros());
+        let mut leader = Leader::new(TERM, Window::new(0), &mut Random::new(1), now.at.as_micros());
         leader.set_roster(roster(&NAMES));
 
         let mut claimant = Self { leader, record, node, now };
@@ -80,8 +79,7 @@ impl Claimant {
     }
 
     fn advance(&mut self) -> Result<(), &'static str> {
-        let is_transmitting = false;
-        self.leader.advance(&mut self.record, self.node.member_mut().unwrap(), self.now, is_transmitting)
+        self.leader.advance(&mut self.record, self.node.member_mut().unwrap(), self.now)
     }
 
     fn request(&mut self) -> Request {
@@ -122,15 +120,13 @@ impl Claimant {
         }
     }
 
-    /// Stages a write. The result receives a value when the reply may be sent.
-    fn write(&mut self) -> oneshot::Receiver<()> {
+    /// Stages a write. Its reply waits for a round.
+    fn write(&mut self) {
         let member = self.node.member_mut().unwrap();
         member.update(self.now, Change::Write { key: Value::Int(1), value: Value::Int(1) }).unwrap();
 
-        let (reply, released) = oneshot::channel();
-        let waiter = Waiter { change: member.ticket(), only_deletes: false, recipient: Recipient::Client, reply };
+        let waiter = Waiter { change: member.ticket(), only_deletes: false, recipient: Recipient::Client, reply: () };
         self.leader.unsent.push_back(waiter);
-        released
     }
 
     fn may_run_command(&mut self) -> bool {
@@ -233,30 +229,30 @@ fn a_reply_is_not_released_by_an_earlier_round_of_the_same_microsecond() {
     let mut claimant = Claimant::serving();
     claimant.now.at = claimant.now.at.plus_ms(1);
     let earlier = claimant.request();
-    let mut released = claimant.write();
+    claimant.write();
     claimant.commit();
     let later = claimant.request();
 
     claimant.receive_from_quorum(&claimant.confirmation(&earlier));
-    assert!(released.try_recv().is_err());
+    assert!(claimant.leader.released.is_empty());
 
     claimant.receive_from_quorum(&claimant.confirmation(&later));
-    assert_eq!(released.try_recv(), Ok(()));
+    assert_eq!(claimant.leader.released.len(), 1);
 }
 
 #[test]
 fn a_reply_is_not_released_by_a_round_that_started_before_the_write_was_durable() {
     let mut claimant = Claimant::serving();
-    let mut released = claimant.write();
+    claimant.write();
 
     let earlier = claimant.request();
     claimant.commit();
     claimant.receive_from_quorum(&claimant.confirmation(&earlier));
-    assert!(released.try_recv().is_err());
+    assert!(claimant.leader.released.is_empty());
 
     let later = claimant.request();
     claimant.receive_from_quorum(&claimant.confirmation(&later));
-    assert_eq!(released.try_recv(), Ok(()));
+    assert_eq!(claimant.leader.released.len(), 1);
 }
 
 #[test]

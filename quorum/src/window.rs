@@ -12,14 +12,14 @@ const BYTES_MAX: usize = 4 << 20;
 
 /// A sequence number of this node, and [`Member::written_bytes`](rumormill_core::Member::written_bytes) at that change.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Mark {
-    pub(super) seq: u64,
-    pub(super) bytes: usize,
+pub(crate) struct Mark {
+    pub(crate) seq: u64,
+    pub(crate) bytes: usize,
 }
 
 /// See the [module](self). The batch of commands that fills the window may exceed it.
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(crate) struct Window {
     bytes_max: usize,
     /// The latest change that a quorum stores. Its bytes are those of the last mark up to that change.
     confirmed: Mark,
@@ -28,16 +28,16 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn new(value_bytes_max: usize) -> Self {
+    pub(crate) fn new(value_bytes_max: usize) -> Self {
         // The largest value is a share of the memory budget, so the window shrinks with a small budget too.
         Self { bytes_max: (value_bytes_max / 4).clamp(BYTES_MIN, BYTES_MAX), ..Self::default() }
     }
 
-    pub(super) fn confirmed(&self) -> u64 {
+    pub(crate) fn confirmed(&self) -> u64 {
         self.confirmed.seq
     }
 
-    pub(super) fn record(&mut self, latest: Mark) {
+    pub(crate) fn record(&mut self, latest: Mark) {
         // Sequence numbers go back when a full disk rolls changes back, and in a new epoch.
         while self.marks.back().is_some_and(|mark| mark.seq >= latest.seq) {
             self.marks.pop_back();
@@ -53,19 +53,19 @@ impl Window {
         }
     }
 
-    pub(super) fn confirm(&mut self, seq: u64) {
+    pub(crate) fn confirm(&mut self, seq: u64) {
         self.confirmed.seq = self.confirmed.seq.max(seq);
         while let Some(mark) = self.marks.pop_front_if(|mark| mark.seq <= seq) {
             self.confirmed.bytes = mark.bytes;
         }
     }
 
-    pub(super) fn bytes(&self, latest: Mark) -> usize {
+    pub(crate) fn bytes(&self, latest: Mark) -> usize {
         // The count of written bytes wraps around, so only the difference has a meaning.
         latest.bytes.wrapping_sub(self.confirmed.bytes)
     }
 
-    pub(super) fn percent_used(&self, latest: Mark) -> u64 {
+    pub(crate) fn percent_used(&self, latest: Mark) -> u64 {
         let changes = latest.seq.saturating_sub(self.confirmed.seq);
         let percent_of_changes = 100 * changes / CHANGES_MAX;
         let percent_of_bytes = 100 * self.bytes(latest) as u64 / self.bytes_max.max(1) as u64;

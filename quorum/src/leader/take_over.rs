@@ -1,18 +1,19 @@
 //! The start of a term: the claimant merges the states of a quorum of votes, and then takes over.
 //!
-//! The [module `quorum`](crate::quorum) states the rules that the comments name.
+//! [`Rule`] states the rules that the comments name.
 
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now, ServiceApi as _};
-use rumormill_quorum::ballot::{ConfirmedRound, Voters};
-use rumormill_quorum::stamp::LineId;
 
 use super::{FULL_TIMEOUT_US, Leader};
-use crate::quorum::line::Line;
-use crate::quorum::record::{Record, random_id};
-use crate::quorum::wire::{Answer, stores};
+use crate::ballot::{ConfirmedRound, Voters};
+use crate::line::Line;
+use crate::record::Record;
+use crate::rule::Rule;
+use crate::stamp::LineId;
+use crate::wire::{Answer, stores};
 
 /// How much this node has of a voter's state, once it has reached the frontiers of the vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,8 +28,8 @@ fn base_of(answer: &Answer, voters: &Voters) -> Option<u64> {
     answer.vote.as_ref()?.base.filter(|base| base.family == voters.family).map(|base| base.term)
 }
 
-impl Leader {
-    /// Rule *Take-over*: starts to serve once this node has merged the states of a quorum of votes.
+impl<R> Leader<R> {
+    /// Rule *Leader completeness*: starts to serve once this node has merged the states of a quorum of votes.
     pub(super) fn try_take_over(&mut self, voters: &Voters, record: &mut Record, member: &mut Member<Heap>, now: Now) {
         // This node answers itself once it has saved the term. The decisions below need the contents of that answer.
         let Some(own) = self.answers.get(member.id(member.me())) else { return };
@@ -56,7 +57,7 @@ impl Leader {
         self.is_blocked = false;
         self.best_base = None;
 
-        let family = if voters.family == 0 { random_id() } else { voters.family };
+        let family = if voters.family == 0 { self.new_family } else { voters.family };
         self.line = Some(Line::unconfirmed(LineId { family, term: self.term }));
 
         // The voters are issued again under this term. An earlier leader may have issued a change that none of these
@@ -94,9 +95,13 @@ impl Leader {
         self.answers.iter().filter(is_present).filter_map(|(_, answer)| base_of(answer, voters)).max().unwrap_or(0)
     }
 
-    /// Rules *Take-over* and *Best base*. A member with the best base has all that was acknowledged in earlier terms.
+    /// Rules *Leader completeness* and *Best base*. A member with the best base has all that was acknowledged in earlier terms.
     /// Once one of them is merged, the votes with a lower base count even if their data is out of reach.
     fn has_merged_quorum(&self, voters: &Voters, best: u64) -> bool {
+        if !Rule::BestBase.is_on() {
+            return self.has_quorum(voters, |answer| self.is_merged(answer) || self.is_apart(answer));
+        }
+
         let is_in_best_line = self.own_line.term.is_none_or(|term| term == best);
         let is_best = |answer: &Answer| base_of(answer, voters) == Some(best) && self.is_merged(answer);
         let has_best = best == 0 || self.answers.values().any(is_best);
@@ -111,7 +116,12 @@ impl Leader {
         for (name, answer) in &self.answers {
             let Some(vote) = answer.vote.as_ref().filter(|_| !self.is_apart(answer)) else { continue };
 
-            // Rule *Take-over*: this voter may be the only one in the quorum that stores an acknowledged write.
+            if !Rule::LeaderCompleteness.is_on() {
+                self.merges.insert(answer.storage, Merge::Complete);
+                continue;
+            }
+
+            // Rule *Leader completeness*: this voter may be the only one in the quorum that stores an acknowledged write.
             if !stores(member, &vote.frontiers) {
                 continue;
             }

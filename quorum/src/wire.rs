@@ -1,24 +1,40 @@
 //! The peer messages of a term, as JSON. The field names are part of the wire format.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use rumormill_core::causality::Row;
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, ServiceApi as _};
-use rumormill_quorum::ballot::{ConfirmedRound, Frontiers};
-use rumormill_quorum::stamp::LineId;
 use serde::{Deserialize, Serialize};
 
-use super::line::Line;
-use super::record::Record;
+use crate::ballot::{ConfirmedRound, Frontiers};
+use crate::line::Line;
+use crate::record::Record;
+use crate::stamp::LineId;
 
 /// Keeps a version vector within the size limit of a peer message. See [`frontiers`] for the rows beyond it.
 const ROWS_MAX: usize = 16_384;
 
-#[derive(Debug, Serialize, Deserialize)]
+/// A message from one [`Voter`](crate::Voter) to another.
+#[derive(Clone, Debug)]
+pub struct Message(pub(crate) Body);
+
+impl Message {
+    /// Returns `None` if the bytes are no message. The driver treats that as a loss.
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok().map(Self)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        // No part of a message can fail to serialize.
+        serde_json::to_vec(&self.0).unwrap_or_default()
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Message {
+pub(crate) enum Body {
     Request(Request),
     Answer(Answer),
     Seal(Seal),
@@ -33,91 +49,91 @@ pub(super) enum Message {
 }
 
 /// What a member stores that has all the data with which its line has started.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Seal {
-    pub(super) line: Line,
-    pub(super) frontiers: Frontiers,
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Seal {
+    pub(crate) line: Line,
+    pub(crate) frontiers: Frontiers,
 }
 
-/// Asks the primary to have these changes confirmed. See [`super::holds`].
+/// Asks the primary to have these changes confirmed. See [`crate::holds`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Ask {
-    pub(super) id: u64,
-    pub(super) frontiers: Frontiers,
+pub(crate) struct Ask {
+    pub(crate) id: u64,
+    pub(crate) frontiers: Frontiers,
     /// The frontiers are all that the sender has.
     #[serde(skip)]
-    pub(super) is_cover: bool,
+    pub(crate) is_cover: bool,
 }
 
 /// Asks for a vote or, with a round, for a confirmation. A later request replaces a lost one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Request {
+pub(crate) struct Request {
     /// A random number that tells two claims to one term apart.
-    pub(super) claim: u64,
+    pub(crate) claim: u64,
     /// Increases with each request. It is also the time of sending on the leader's monotonic clock, in microseconds.
-    pub(super) id: u64,
+    pub(crate) id: u64,
     /// The voters are empty if all receivers have saved them.
-    pub(super) record: Record,
-    pub(super) round: Option<Round>,
+    pub(crate) record: Record,
+    pub(crate) round: Option<Round>,
     /// Between the votes of a quorum and the take-over: the highest base among the votes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) best_base: Option<u64>,
+    pub(crate) best_base: Option<u64>,
 }
 
 impl Request {
     /// The terms that the votes for this claim have shown to be without writes.
-    pub(super) fn void_terms(&self) -> Range<u64> {
+    pub(crate) fn void_terms(&self) -> Range<u64> {
         self.best_base.map_or(0..0, |best| best.saturating_add(1)..self.record.term)
     }
 }
 
 /// What the leader stores.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Round {
+pub(crate) struct Round {
     /// With `seq`, the leader's own latest change.
-    pub(super) epoch: u64,
-    pub(super) seq: u64,
+    pub(crate) epoch: u64,
+    pub(crate) seq: u64,
     /// The changes after this one [travel together](rumormill_core::Unconfirmed).
-    pub(super) confirmed: Option<u64>,
+    pub(crate) confirmed: Option<u64>,
     /// Each [`Answer::challenge`] that the leader had received.
-    pub(super) challenges: Vec<u64>,
-    pub(super) line: Option<Line>,
-    pub(super) frontiers: Frontiers,
+    pub(crate) challenges: Vec<u64>,
+    pub(crate) line: Option<Line>,
+    pub(crate) frontiers: Frontiers,
 }
 
 /// A member's whole state in a term. A later answer replaces a lost one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Answer {
-    pub(super) claim: u64,
+pub(crate) struct Answer {
+    pub(crate) claim: u64,
     /// The member's term, if it has voted for another claim.
-    pub(super) refusal: Option<u64>,
-    pub(super) storage: u64,
+    pub(crate) refusal: Option<u64>,
+    pub(crate) storage: u64,
     /// The id of the latest request.
-    pub(super) heard: u64,
+    pub(crate) heard: u64,
     /// The latest round that is durable.
-    pub(super) stored: StoredRound,
+    pub(crate) stored: StoredRound,
     /// The ceiling that is durable.
-    pub(super) ceiling_us: u64,
+    pub(crate) ceiling_us: u64,
     /// The rank of the voters that are durable: their term, and their version in that term.
-    pub(super) rank: (u64, u64),
+    pub(crate) rank: (u64, u64),
     /// The member has rejected entries for lack of memory.
-    pub(super) is_full: bool,
+    pub(crate) is_full: bool,
     /// A random number. The member confirms no further round until one repeats it.
-    pub(super) challenge: Option<u64>,
-    pub(super) vote: Option<Vote>,
+    pub(crate) challenge: Option<u64>,
+    pub(crate) vote: Option<Vote>,
     /// The term of the member's line.
     #[serde(default)]
-    pub(super) line: Option<u64>,
+    pub(crate) line: Option<u64>,
 }
 
 /// A round that a member stores. On the wire, it is the pair `[id, seq]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
-pub(super) struct StoredRound {
+pub(crate) struct StoredRound {
     /// See [`Request::id`].
-    pub(super) id: u64,
+    pub(crate) id: u64,
     /// See [`Round::seq`].
-    pub(super) seq: u64,
+    pub(crate) seq: u64,
 }
 
 impl From<(u64, u64)> for StoredRound {
@@ -133,20 +149,20 @@ impl From<StoredRound> for (u64, u64) {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Vote {
-    pub(super) record: Record,
+pub(crate) struct Vote {
+    pub(crate) record: Record,
     /// What the member stored when it voted.
-    pub(super) frontiers: Frontiers,
+    pub(crate) frontiers: Frontiers,
     /// The short digest of its current state.
-    pub(super) digest: u64,
+    pub(crate) digest: u64,
     /// The latest round that it has confirmed.
-    pub(super) confirmed: Option<ConfirmedRound>,
+    pub(crate) confirmed: Option<ConfirmedRound>,
     /// The latest term of which it has stored a round, if it is in a line.
     #[serde(default)]
-    pub(super) base: Option<LineId>,
+    pub(crate) base: Option<LineId>,
     /// The vote describes a replica that the member has set aside, so nothing can be fetched from it.
     #[serde(default)]
-    pub(super) is_set_aside: bool,
+    pub(crate) is_set_aside: bool,
 }
 
 /// The rows of the version vector to consider.
@@ -160,7 +176,7 @@ pub(crate) enum Rows {
 /// The version vector, starting with the rows that have changed last.
 ///
 /// Only the first [`ROWS_MAX`] rows are listed, and the receiver does not wait for the others. A round still covers the
-/// primary's own writes, because [`Round::seq`] is checked separately. A vote has no such field. Rule *Take-over*
+/// primary's own writes, because [`Round::seq`] is checked separately. A vote has no such field. Rule *Leader completeness*
 /// therefore assumes that fewer than [`ROWS_MAX`] rows come before one with an acknowledged write that the claimant is
 /// missing. Otherwise the claimant may start to serve before gossip has delivered that write.
 pub(crate) fn frontiers(member: &Member<Heap>, rows: Rows) -> Frontiers {
@@ -177,7 +193,7 @@ pub(crate) fn frontiers(member: &Member<Heap>, rows: Rows) -> Frontiers {
 
 /// Whether a node has reached these frontiers. O(rows).
 pub(crate) fn stores(member: &Member<Heap>, frontiers: &Frontiers) -> bool {
-    let frontiers: HashMap<_, _> = frontiers.iter().copied().collect();
+    let frontiers: BTreeMap<_, _> = frontiers.iter().copied().collect();
     let is_reached = |row: &&Row| frontiers.get(&row.hash).is_some_and(|frontier| row.frontier >= *frontier);
 
     // The awake rows usually suffice, but a row can be dormant here and awake at the sender.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rumormill_quorum::ballot::VoterSet;
+use crate::ballot::VoterSet;
 
-use crate::status::Names;
+use crate::surroundings::Names;
 
 /// No voter is dropped below this number while it is a member. Two voters tolerate no failure.
 const REMAINING_VOTERS_MIN: usize = 3;
@@ -35,7 +35,7 @@ pub(crate) struct Roster {
 impl Roster {
     /// Removes the members that should not vote from `candidates`. `voters` are the present ones, and a
     /// member is active if it has confirmed a round since they were issued.
-    pub(super) fn select_voters(&self, candidates: &mut VoterSet, voters: &VoterSet, is_active: impl Fn(&str) -> bool) {
+    pub(crate) fn select_voters(&self, candidates: &mut VoterSet, voters: &VoterSet, is_active: impl Fn(&str) -> bool) {
         let (mut spares, places) = self.spares(candidates, voters, is_active);
         spares.sort_by_key(|name| (!self.followers.contains(name), !voters.contains_key(name)));
         for name in spares.iter().skip(places) {

@@ -1,4 +1,4 @@
-//! How members describe the lines of [`super::lineage`], to each other and on their disks. The field names are part of
+//! How members describe the lines of [`crate::lineage`], to each other and on their disks. The field names are part of
 //! both formats.
 
 use std::sync::Arc;
@@ -6,37 +6,38 @@ use std::sync::Arc;
 use rumormill_core::causality::Row;
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, ServiceApi as _};
-use rumormill_quorum::stamp::LineId;
 use serde::{Deserialize, Serialize};
+
+use crate::stamp::LineId;
 
 /// The members that exchange the data of one term.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Line {
-    pub(super) id: LineId,
+pub struct Line {
+    pub id: LineId,
     /// Present once a quorum is known to store a round of the term. No other node's commands can then be late.
-    pub(super) primary: Option<Writer>,
+    pub primary: Option<Writer>,
 }
 
 impl Line {
-    pub(super) fn unconfirmed(id: LineId) -> Self {
+    pub fn unconfirmed(id: LineId) -> Self {
         Self { id, primary: None }
     }
 }
 
 /// Names the row in which a primary writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Writer {
-    pub(super) name: Arc<str>,
-    pub(super) epoch: u64,
+pub struct Writer {
+    pub(crate) name: Arc<str>,
+    pub(crate) epoch: u64,
 }
 
 impl Writer {
-    pub(super) fn writes_in(&self, row: &Row, member: &Member<Heap>) -> bool {
+    pub(crate) fn writes_in(&self, row: &Row, member: &Member<Heap>) -> bool {
         row.epoch == self.epoch && *member.id(row.node) == *self.name
     }
 
     /// The highest sequence number of this row that a member has, including its own staged changes.
-    pub(super) fn highest(&self, member: &Member<Heap>) -> u64 {
+    pub(crate) fn highest(&self, member: &Member<Heap>) -> u64 {
         if member.own_row().is_some_and(|row| self.writes_in(row, member)) {
             return member.latest_change();
         }
@@ -46,14 +47,14 @@ impl Writer {
 
 /// Which term's data a replica has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Descent {
-    pub(super) line: Option<Line>,
+pub struct Descent {
+    pub line: Option<Line>,
     /// The latest term of which the replica has stored a round, or 0.
-    pub(super) base: u64,
+    pub base: u64,
 }
 
 impl Descent {
-    pub(super) fn line_id(&self) -> Option<LineId> {
+    pub(crate) fn line_id(&self) -> Option<LineId> {
         self.line.as_ref().map(|line| line.id)
     }
 }

@@ -1,0 +1,61 @@
+//! Lets the writes of all front ends pass the voter's gate.
+
+use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Now};
+use rumormill_quorum::{Pass, Recipient, Refusal, WriteKind};
+use tokio::sync::oneshot;
+
+use super::Quorum;
+
+/// Sends a reply. If it is dropped instead, the write counts as unanswered.
+pub(crate) struct Release(Box<dyn FnOnce() + Send>);
+
+impl<F: FnOnce() + Send + 'static> From<F> for Release {
+    fn from(send: F) -> Self {
+        Self(Box::new(send))
+    }
+}
+
+impl Release {
+    pub(super) fn send(self) {
+        self.0();
+    }
+}
+
+impl Quorum {
+    /// Calls `send` once the reply to a durable write may leave, and drops it if the write cannot be confirmed.
+    pub(crate) fn release(&mut self, pass: Pass, send: impl FnOnce() + Send + 'static) {
+        if let Some(send) = self.voter.hold(pass, send) {
+            send();
+        }
+    }
+
+    /// Call it before a batch of Redis commands.
+    pub fn admit_batch(&self, now: Now) -> Result<(), Refusal> {
+        self.voter.admit_batch(now.at)
+    }
+
+    /// Call it before each Redis command that may write.
+    pub fn admit_command(&mut self, is_deletion: bool, member: &mut Member<Heap>, now: Now) -> Result<(), Refusal> {
+        let kind = if is_deletion { WriteKind::Deletion } else { WriteKind::Data };
+        self.voter.admit_command(kind, member, now, || self.clock.monotonic())
+    }
+
+    /// Ends a batch. If its replies have to wait, the result resolves when they may be sent, and fails if they may not.
+    /// A batch without replies has no `recipient`.
+    pub fn end_batch(&mut self, recipient: Option<Recipient>, member: &Member<Heap>) -> Option<oneshot::Receiver<()>> {
+        let mut confirmation = None;
+        self.voter.end_batch(recipient, member, || {
+            let (sender, receiver) = oneshot::channel();
+            confirmation = Some(receiver);
+            // The connection may close meanwhile.
+            Release::from(move || _ = sender.send(()))
+        });
+        confirmation
+    }
+
+    /// Whether [`Quorum::admit_command`] can refuse or hold anything.
+    pub fn gates_commands(&self) -> bool {
+        self.status.role.is_on() || self.voter.has_voters()
+    }
+}

@@ -1,0 +1,202 @@
+//! The one gate for all writes: whether a write may run, and when its reply may leave.
+//!
+//! A Redis command passes [`Voter::admit_command`], and its batch [`Voter::end_batch`]. Any other write passes
+//! [`Voter::admit`], and once it is durable [`Voter::hold`].
+
+use rumormill_core::storage::Heap;
+use rumormill_core::{Instant, Member, Now};
+
+use super::{Role, Voter};
+use crate::ballot::PrimaryMode;
+use crate::holds::HOLD_TIMEOUT;
+use crate::leader::{Leader, Recipient, Waiter};
+use crate::rule::Rule;
+use crate::time::InstantExt as _;
+
+/// What a write does, as far as the gate distinguishes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteKind {
+    Data,
+    /// It can only free space, which may be what lets a full store confirm writes again.
+    Deletion,
+    /// It changes the membership, which may be what restores a quorum.
+    Membership,
+}
+
+/// Why a Redis command may not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// It may run once the lease or the ceiling has been renewed.
+    Later,
+    /// This node is not the primary, so its clients have to be disconnected.
+    Deposed,
+    /// Only deletions run, because full stores prevent confirmations.
+    Full,
+    /// Nothing runs, because full disks prevent confirmations.
+    DisksFull,
+    /// This node runs its clients' commands itself. See [`NoMajority`].
+    NoMajority,
+}
+
+/// The node hears no primary that could have a write confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoMajority;
+
+/// Shows that a write was admitted. Its reply needs it to leave.
+#[derive(Debug)]
+#[must_use]
+pub struct Pass {
+    is_exempt: bool,
+}
+
+impl<R> Voter<R> {
+    /// Whether the cluster has voters that confirm the writes of every interface. A new node has a line before it learns
+    /// who they are.
+    pub fn has_voters(&self) -> bool {
+        self.record.voters.family != 0 || self.lineage.line().is_some()
+    }
+
+    /// Whether this node may have to discard its data. A sole voter has no successor.
+    pub(crate) fn holds_replies(&self) -> bool {
+        let voters = &self.record.voters;
+        let is_sole_voter = || voters.are_founded() && voters.names().all(|name| *name == self.config.name);
+        self.has_voters() && !is_sole_voter()
+    }
+
+    /// Whether a write would only time out.
+    pub fn lacks_majority(&self, now: Instant) -> bool {
+        self.holds_replies() && now.since(self.round_at) >= HOLD_TIMEOUT
+    }
+
+    /// Rule *Window*: whether all writers have to pause until more changes are confirmed.
+    pub fn is_window_full(&self, member: &Member<Heap>) -> bool {
+        self.holds.is_full() || self.role.leader().is_some_and(|leader| leader.is_window_full(member))
+    }
+
+    /// Whether a write needs no quorum, because it may be what restores one.
+    fn is_exempt(&self, kind: WriteKind) -> bool {
+        let is_primary_full = || self.surroundings.peers.get(&self.follower.leader).is_some_and(|peer| peer.is_full);
+        match kind {
+            WriteKind::Data => false,
+            WriteKind::Deletion => self.replica.is_full || is_primary_full(),
+            WriteKind::Membership => true,
+        }
+    }
+
+    /// Call it before a write that is no Redis command.
+    ///
+    /// # Errors
+    /// The write must not run.
+    pub fn admit(&self, kind: WriteKind, now: Instant) -> Result<Pass, NoMajority> {
+        let is_exempt = self.is_exempt(kind);
+        if !is_exempt && self.lacks_majority(now) { Err(NoMajority) } else { Ok(Pass { is_exempt }) }
+    }
+
+    /// Rule *Hold*: call it once an admitted write is durable. Returns the reply if it may leave now, and otherwise
+    /// keeps it until a quorum stores all that this node has committed.
+    #[must_use]
+    pub fn hold<T: Into<R>>(&mut self, Pass { is_exempt }: Pass, reply: T) -> Option<T> {
+        if is_exempt || !self.holds_replies() || !Rule::Hold.is_on() {
+            return Some(reply);
+        }
+        self.holds.push(None, reply.into());
+        None
+    }
+
+    pub fn has_held_replies(&self) -> bool {
+        !self.holds.is_empty()
+    }
+
+    /// Whether replies were held since the last [`Voter::advance`], and the next one would ask for them.
+    pub fn is_ask_due(&self) -> bool {
+        self.holds.is_ask_due()
+    }
+
+    /// Whether this node needs a term for its Redis clients, and serves in none.
+    pub fn is_deposed(&self) -> bool {
+        self.config.mode == PrimaryMode::Majority && !self.role.leader().is_some_and(Leader::serves)
+    }
+
+    /// Call it before a batch of Redis commands, even if it only reads. In mode `off`, every node runs its own.
+    ///
+    /// # Errors
+    /// [`Refusal::Deposed`] or [`Refusal::Later`].
+    pub fn admit_batch(&self, now: Instant) -> Result<(), Refusal> {
+        if self.config.mode == PrimaryMode::Off {
+            Ok(())
+        } else if !self.elector.is_primary || self.is_deposed() {
+            Err(Refusal::Deposed)
+        } else if !self.elector.lease.is_valid(now) {
+            Err(Refusal::Later)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Call it before each Redis command that may write. Success makes [`Voter::end_batch`] hold the batch's replies if
+    /// the cluster has voters.
+    ///
+    /// `now` is the command's time, which continues that of its batch. The process may have been suspended since then,
+    /// so `read_clock` has to return a new reading.
+    ///
+    /// # Errors
+    /// The command must not run.
+    pub fn admit_command(
+        &mut self,
+        kind: WriteKind,
+        member: &mut Member<Heap>,
+        now: Now,
+        read_clock: impl FnOnce() -> Instant,
+    ) -> Result<(), Refusal> {
+        if self.config.mode != PrimaryMode::Off {
+            self.admit_batch(read_clock())?;
+        }
+
+        // Without a leader, the mode is not `majority`.
+        let Role::Leader(leader) = &mut self.role else {
+            if self.lacks_majority(now.at) {
+                return Err(Refusal::NoMajority);
+            }
+            self.only_deletes = self.holds_replies().then_some(false);
+            return Ok(());
+        };
+
+        let is_deletion = kind == WriteKind::Deletion;
+        if leader.is_blocked && leader.roster.full_disks.block_writes {
+            return Err(Refusal::DisksFull);
+        }
+        if leader.is_blocked && !is_deletion {
+            return Err(Refusal::Full);
+        }
+        let may_take_timestamps = leader.prepare_command(&mut self.record, member, now);
+        if !may_take_timestamps {
+            return Err(Refusal::Later);
+        }
+
+        *self.only_deletes.get_or_insert(true) &= is_deletion;
+        Ok(())
+    }
+
+    /// Call it after each batch of Redis commands. If its replies have to wait, this calls `reply`, and keeps the
+    /// result until they may leave. A batch without replies has no `recipient`.
+    pub fn end_batch(&mut self, recipient: Option<Recipient>, member: &Member<Heap>, reply: impl FnOnce() -> R) {
+        // `admit_command` has set this if the batch may have written. Other batches need no confirmation.
+        let Some(only_deletes) = self.only_deletes.take() else { return };
+        if self.role.leader().is_some() {
+            self.lineage.note_commands(member.latest_change());
+        }
+
+        // Without replies nothing is acknowledged.
+        let Some(recipient) = recipient else { return };
+
+        // Rule *Confirmation*. A write that has changed nothing waits too: its reply, such as the refusal of `SET NX`,
+        // may rest on an unconfirmed write, or on a state that a successor has already changed.
+        let reply = reply();
+        match &mut self.role {
+            Role::Leader(leader) => {
+                leader.unsent.push_back(Waiter { change: member.ticket(), only_deletes, recipient, reply });
+            }
+            Role::Follower | Role::Deposed { .. } => self.holds.push(Some(member.latest_change()), reply),
+        }
+    }
+}
