@@ -36,7 +36,11 @@ pub struct Save {
 enum State {
     Idle,
     Writing(Save),
-    Failed { retry_at: Instant },
+    /// The write may still be what a restart loads.
+    Failed {
+        save: Save,
+        retry_at: Instant,
+    },
 }
 
 /// See the [module](self).
@@ -80,7 +84,16 @@ impl Saver {
     }
 
     pub(crate) fn retry_at(&self) -> Option<Instant> {
-        if let State::Failed { retry_at } = self.state { Some(retry_at) } else { None }
+        if let State::Failed { retry_at, .. } = self.state { Some(retry_at) } else { None }
+    }
+
+    /// The records that a restart could load now.
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = &Saved> {
+        let unfinished = match &self.state {
+            State::Idle => None,
+            State::Writing(save) | State::Failed { save, .. } => Some(&save.saved),
+        };
+        [&self.saved].into_iter().chain(unfinished)
     }
 
     fn is_saved(&self, record: &Record, descent: &Descent) -> bool {
@@ -104,7 +117,7 @@ impl Saver {
         let is_due = match self.state {
             State::Idle => self.has_disk && (self.is_swapping || !self.is_saved(record, descent)),
             State::Writing(_) => false,
-            State::Failed { retry_at } => now >= retry_at,
+            State::Failed { retry_at, .. } => now >= retry_at,
         };
         if !is_due {
             return None;
@@ -125,6 +138,7 @@ impl Saver {
     }
 
     pub(crate) fn handle_failed(&mut self, now: Instant) {
-        self.state = State::Failed { retry_at: now.after(RETRY_INTERVAL) };
+        let State::Writing(save) = std::mem::replace(&mut self.state, State::Idle) else { return };
+        self.state = State::Failed { save, retry_at: now.after(RETRY_INTERVAL) };
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rumormill_core::replicated::{Status as Membership, evicted_incarnation};
 use rumormill_core::storage::Heap;
-use rumormill_core::{Instant, Member, Now, ServiceApi as _};
+use rumormill_core::{Instant, Member, Now, ServiceApi as _, Timer};
 
 use super::Voter;
 use crate::holds::Holds;
@@ -68,9 +68,10 @@ impl<R> Voter<R> {
         None
     }
 
+    /// Whether a restart could load another line than the current one.
     fn is_changing_line(&self) -> bool {
-        let (saved, current) = (self.saver.saved.descent.line_id(), self.lineage.descent().line_id());
-        saved.is_some() && saved != current
+        let current = self.lineage.descent().line_id();
+        self.saver.candidates().filter_map(|saved| saved.descent.line_id()).any(|line| Some(line) != current)
     }
 
     /// Whether a peer is in an earlier line, so that this node needs nothing from it.
@@ -175,8 +176,20 @@ impl<R> Voter<R> {
 
     /// Whether the next batch of the core's log may start.
     pub fn may_write_log(&self) -> bool {
+        // Rule *Fence*: if the log had the data of a first line before the record, a crash would leave that data
+        // without a line, and its late commands would be merged everywhere.
+        let descent = self.lineage.descent();
+        let is_first_line_unsaved =
+            descent.line.is_some() && descent.base == 0 && self.saver.saved.descent.line.is_none();
+
         // A replacement waits for the disk to be idle.
-        self.due_replacement().is_none()
+        self.due_replacement().is_none() && !is_first_line_unsaved
+    }
+
+    /// When the core's next timer is due, unless that is for a batch that has to wait. The end of that wait is an input.
+    pub fn core_timeout(&self, member: &Member<Heap>) -> Option<Instant> {
+        let wakeup = member.poll_timeout()?;
+        (wakeup.why != Timer::Persist || self.may_write_log()).then_some(wakeup.at)
     }
 
     /// Drops a discard that a full disk prevents. The next seal makes it due again.
