@@ -141,9 +141,9 @@ impl Follower {
         match request.round {
             Some(round) => self.receive_round(from, id, round, member),
             None => {
-                // Rule *Leader completeness*: the vote counts once the claimant stores all of this. That includes the dormant
-                // rows, in case the claimant has lost its data. The frontiers are those of the first request, or under
-                // steady writes the claimant might never reach them.
+                // Rule *Leader completeness*: the vote counts once the claimant stores all of this. That includes the
+                // dormant rows, in case the claimant has lost its data. The frontiers are those of the first request,
+                // or under steady writes the claimant might never reach them.
                 self.voted.get_or_insert_with(|| frontiers(member, Rows::All));
                 push(member, from);
             }
@@ -253,8 +253,9 @@ impl Follower {
 
     /// Takes the answer to send, if any. `saved` is the durable part of `record`.
     pub(crate) fn poll_answer(&mut self, record: &Record, saved: &Record, member: &Member<Heap>) -> Option<Answer> {
-        // Rule *Stale term*: a round can become durable after this member has learned of a later term, whose claimant does
-        // not wait for it. Rule *One vote*: if the term were not saved, this member could vote again after a restart.
+        // Rule *Stale term*: a round can become durable after this member has learned of a later term, whose claimant
+        // does not wait for it. Rule *One vote*: if the term were not saved, this member could vote again after a
+        // restart.
         let follows_latest_term = self.term != 0 && (record.term == self.term || !Rule::StaleTerm.is_on());
         let is_term_saved = saved.term >= self.term || !Rule::OneVote.is_on();
         if !follows_latest_term || !is_term_saved || !self.is_due {
@@ -270,7 +271,8 @@ impl Follower {
             ..Vote::default()
         });
 
-        // Rules *Ceiling* and *Joint consensus*: the leader acts on these two values, so they have to survive a restart.
+        // Rules *Ceiling* and *Joint consensus*: the leader acts on these two values, so they have to survive a
+        // restart.
         Some(Answer { ceiling_us: saved.ceiling_us, rank: saved.voters.rank, vote, ..self.answer })
     }
 }

@@ -480,8 +480,8 @@ impl<R> Leader<R> {
 
     /// Whether a member has saved the voters in force, and stores a round that was sent under them.
     ///
-    /// Rule *Joint consensus* needs both. A member that has not saved the voters can forget them in a restart, and help to
-    /// elect a successor by the old voters alone, who may be missing what the new ones have confirmed.
+    /// Rule *Joint consensus* needs both. A member that has not saved the voters can forget them in a restart, and help
+    /// to elect a successor by the old voters alone, who may be missing what the new ones have confirmed.
     fn is_current(&self, answer: &Answer) -> bool {
         answer.rank == self.voters.rank && answer.stored.id >= self.voters_since
     }
@@ -508,8 +508,8 @@ impl<R> Leader<R> {
         member: &mut Member<Heap>,
         now: Now,
     ) -> Result<(), &'static str> {
-        // Rule *Stale term*. Voters of this term that this leader has not issued end it too. Either another claimant has
-        // won the term, or the voters were dissolved, and new ones need not overlap with this leader's quorums.
+        // Rule *Stale term*. Voters of this term that this leader has not issued end it too. Either another claimant
+        // has won the term, or the voters were dissolved, and new ones need not overlap with this leader's quorums.
         let has_other_voters = record.voters != self.voters;
         if record.term > self.term || (has_other_voters && record.voters.term() >= self.term) {
             return Err("a member has seen a later term");
@@ -619,8 +619,8 @@ impl<R> Leader<R> {
         self.copies.clear();
         self.copies.extend(others.map(|(_, answer)| answer.stored.seq));
 
-        // Rule *Joint consensus*: each step waits until a quorum has confirmed the previous one. Otherwise the old and the
-        // new voters could each elect a primary without the other.
+        // Rule *Joint consensus*: each step waits until a quorum has confirmed the previous one. Otherwise the old and
+        // the new voters could each elect a primary without the other.
         if stored_id > 0 {
             self.change_voters(record);
         }

@@ -66,6 +66,9 @@ mod election;
 
 mod voter;
 
+#[cfg(test)]
+mod search;
+
 pub use election::Withdrawal;
 pub use leader::{Recipient, Traffic};
 pub use line::{Descent, Line};

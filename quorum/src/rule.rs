@@ -1,4 +1,7 @@
 //! The safety rules. The code that enforces a rule names it.
+//!
+//! Each rule has an assertion in `search/assertions.rs` and a script in `transcripts`. Both the script and the search
+//! fail if the rule is switched off.
 
 /// A rule, with the reason for it.
 ///
@@ -79,9 +82,18 @@ pub(crate) enum Rule {
     Leaving,
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The rule that the nodes of the current test ignore.
+    pub(crate) static SWITCHED_OFF: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
+}
+
 impl Rule {
-    /// Always true in the product.
-    pub(crate) const fn is_on(self) -> bool {
-        true
+    /// Always true, except in the tests that show why the rule is needed.
+    pub(crate) fn is_on(self) -> bool {
+        cfg_select! {
+            test => SWITCHED_OFF.get() != Some(self),
+            _ => true,
+        }
     }
 }

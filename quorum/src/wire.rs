@@ -176,9 +176,9 @@ pub(crate) enum Rows {
 /// The version vector, starting with the rows that have changed last.
 ///
 /// Only the first [`ROWS_MAX`] rows are listed, and the receiver does not wait for the others. A round still covers the
-/// primary's own writes, because [`Round::seq`] is checked separately. A vote has no such field. Rule *Leader completeness*
-/// therefore assumes that fewer than [`ROWS_MAX`] rows come before one with an acknowledged write that the claimant is
-/// missing. Otherwise the claimant may start to serve before gossip has delivered that write.
+/// primary's own writes, because [`Round::seq`] is checked separately. A vote has no such field. Rule *Leader
+/// completeness* therefore assumes that fewer than [`ROWS_MAX`] rows come before one with an acknowledged write that
+/// the claimant is missing. Otherwise the claimant may start to serve before gossip has delivered that write.
 pub(crate) fn frontiers(member: &Member<Heap>, rows: Rows) -> Frontiers {
     // The receiver need not know a row without changes, so `stores` could never succeed with one.
     let has_changes = |row: &&Row| row.frontier > 0;

@@ -95,8 +95,8 @@ impl<R> Leader<R> {
         self.answers.iter().filter(is_present).filter_map(|(_, answer)| base_of(answer, voters)).max().unwrap_or(0)
     }
 
-    /// Rules *Leader completeness* and *Best base*. A member with the best base has all that was acknowledged in earlier terms.
-    /// Once one of them is merged, the votes with a lower base count even if their data is out of reach.
+    /// Rules *Leader completeness* and *Best base*. A member with the best base has all that was acknowledged in
+    /// earlier terms. Once one of them is merged, the votes with a lower base count even if their data is out of reach.
     fn has_merged_quorum(&self, voters: &Voters, best: u64) -> bool {
         if !Rule::BestBase.is_on() {
             return self.has_quorum(voters, |answer| self.is_merged(answer) || self.is_apart(answer));
@@ -121,7 +121,8 @@ impl<R> Leader<R> {
                 continue;
             }
 
-            // Rule *Leader completeness*: this voter may be the only one in the quorum that stores an acknowledged write.
+            // Rule *Leader completeness*: this voter may be the only one in the quorum that stores an acknowledged
+            // write.
             if !stores(member, &vote.frontiers) {
                 continue;
             }

@@ -186,7 +186,8 @@ impl<R> Voter<R> {
         self.due_replacement().is_none() && !is_first_line_unsaved
     }
 
-    /// When the core's next timer is due, unless that is for a batch that has to wait. The end of that wait is an input.
+    /// When the core's next timer is due, unless that is for a batch that has to wait. The end of that wait is an
+    /// input.
     pub fn core_timeout(&self, member: &Member<Heap>) -> Option<Instant> {
         let wakeup = member.poll_timeout()?;
         (wakeup.why != Timer::Persist || self.may_write_log()).then_some(wakeup.at)

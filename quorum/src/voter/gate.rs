@@ -50,8 +50,8 @@ pub struct Pass {
 }
 
 impl<R> Voter<R> {
-    /// Whether the cluster has voters that confirm the writes of every interface. A new node has a line before it learns
-    /// who they are.
+    /// Whether the cluster has voters that confirm the writes of every interface. A new node has a line before it
+    /// learns who they are.
     pub fn has_voters(&self) -> bool {
         self.record.voters.family != 0 || self.lineage.line().is_some()
     }

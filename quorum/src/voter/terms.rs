@@ -49,7 +49,7 @@ impl<R> Voter<R> {
     }
 
     /// The changes of this node or of the latest primary that have to travel together.
-    fn unconfirmed(&self, member: &Member<Heap>) -> Option<Unconfirmed> {
+    pub(crate) fn unconfirmed(&self, member: &Member<Heap>) -> Option<Unconfirmed> {
         if let Some(own) = self.role.leader().and_then(|leader| leader.unconfirmed(member)) {
             return Some(own);
         }
