@@ -252,34 +252,35 @@ impl Batch {
 }
 
 impl Job for Batch {
-    fn run(&mut self, node: &mut JobContext<'_>) {
-        // A primary executes commands only within its term and its lease. That is checked here, because a batch can
-        // wait in a queue until after the hand-over has begun.
-        if node.status.role.is_on() {
-            let admitted = node.quorum.admit_batch(node.now);
-            let has_term_ended = *self.stops.borrow() || admitted == Err(Refusal::Deposed);
-            self.session.client.is_closing |= has_term_ended;
-            if self.session.client.is_closing || admitted.is_err() {
-                self.session.pause = Some(Pause::Retry);
-                return;
-            }
+    fn run(&mut self, node: &mut JobContext<'_>) -> Option<Recipient> {
+        // The node may lead a later term than the one in which the client has connected.
+        if node.status.role.is_on() && (self.session.client.is_closing || *self.stops.borrow()) {
+            self.refuse(Refusal::Deposed);
+            return None;
         }
 
         // The batch may have been queued before a discard.
-        self.session.restrictions.is_loading |= node.quorum.is_refetching();
+        self.session.restrictions.is_loading |= node.is_refetching();
 
         self.set_memory_limits();
         let queued_before = self.session.queued();
         self.session.run_batch(&mut self.requests, node);
         self.release_borrowed_memory(queued_before);
 
-        // If the writes need a majority, the connection's outbox holds the replies until this confirmation arrives.
-        let has_replies = !self.session.replies.bytes.is_empty();
-        self.confirmation = node.quorum.end_batch(has_replies.then_some(self.recipient), node.member);
-        self.confirmed_seqs = if self.session.pause.is_some() { node.quorum.copies() } else { None };
+        self.confirmed_seqs = if self.session.pause.is_some() { node.copies() } else { None };
 
         self.shrink_large_buffers();
         self.account();
+        (!self.session.replies.bytes.is_empty()).then_some(self.recipient)
+    }
+
+    fn refuse(&mut self, refusal: Refusal) {
+        self.session.client.is_closing |= refusal == Refusal::Deposed || *self.stops.borrow();
+        self.session.pause = Some(Pause::Retry);
+    }
+
+    fn hold_replies(&mut self, confirmation: oneshot::Receiver<()>) {
+        self.confirmation = Some(confirmation);
     }
 
     fn poll_committed(&mut self, member: &Member<Heap>) -> bool {

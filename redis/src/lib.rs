@@ -13,7 +13,7 @@
 //! `node.member` is the core's state machine on this node, not a peer.
 //!
 //! In primary mode, `forward.rs` first takes the client to the primary. If a write needs a majority there, the session
-//! asks `quorum` for a permit before it runs, and `outbox.rs` holds the batch's replies until `quorum` confirms them.
+//! passes the node's gate before it runs, and `outbox.rs` holds the batch's replies until a majority confirms them.
 //!
 //! `limits.rs` has the limits, and `large.rs` checks the arguments against them. `budget.rs` retries a command that is
 //! short of memory, and `steps.rs` runs a long one in steps.

@@ -365,7 +365,7 @@ impl Session {
             self.shared.stats.expired.set(node.member.deletion_stats().expired);
         }
 
-        if node.quorum.gates_commands() && self.request_permit(command, args, node)? == Flow::Yield {
+        if self.pass_gate(command, args, node)? == Flow::Yield {
             return Ok(Flow::Yield);
         }
 
@@ -451,9 +451,9 @@ impl Session {
         Ok(Flow::Done)
     }
 
-    /// In primary mode, checks the term before a command that may write. In a cluster with voters, the permit also
-    /// makes the batch's replies wait for a confirmation.
-    fn request_permit(&mut self, command: &Command, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Flow> {
+    /// Asks the node's gate before a command that may write.
+    #[inline]
+    fn pass_gate(&mut self, command: &Command, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Flow> {
         let class = match (command.action, &self.queue) {
             (Action::Exec, Some(queue)) => queue.class(),
             // The command is only queued.
@@ -464,8 +464,7 @@ impl Session {
             return Ok(Flow::Done);
         }
 
-        let is_deletion = matches!(command.name, "del" | "unlink" | "flushdb" | "flushall");
-        match node.quorum.admit_command(is_deletion, node.member, node.now) {
+        match node.admit(command.name) {
             Ok(()) => Ok(Flow::Done),
             Err(Refusal::Later | Refusal::Deposed) => {
                 self.pause = Some(Pause::Retry);

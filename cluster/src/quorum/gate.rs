@@ -1,4 +1,4 @@
-//! Lets the writes of all front ends pass the voter's gate.
+//! Gives the voter's gate its clock, and the replies that it holds.
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now};
@@ -30,20 +30,23 @@ impl Quorum {
         }
     }
 
-    /// Call it before a batch of Redis commands.
-    pub fn admit_batch(&self, now: Now) -> Result<(), Refusal> {
-        self.voter.admit_batch(now.at)
-    }
-
     /// Call it before each Redis command that may write.
-    pub fn admit_command(&mut self, is_deletion: bool, member: &mut Member<Heap>, now: Now) -> Result<(), Refusal> {
-        let kind = if is_deletion { WriteKind::Deletion } else { WriteKind::Data };
+    pub(crate) fn admit_command(
+        &mut self,
+        kind: WriteKind,
+        member: &mut Member<Heap>,
+        now: Now,
+    ) -> Result<(), Refusal> {
         self.voter.admit_command(kind, member, now, || self.clock.monotonic())
     }
 
     /// Ends a batch. If its replies have to wait, the result resolves when they may be sent, and fails if they may not.
     /// A batch without replies has no `recipient`.
-    pub fn end_batch(&mut self, recipient: Option<Recipient>, member: &Member<Heap>) -> Option<oneshot::Receiver<()>> {
+    pub(crate) fn end_batch(
+        &mut self,
+        recipient: Option<Recipient>,
+        member: &Member<Heap>,
+    ) -> Option<oneshot::Receiver<()>> {
         let mut confirmation = None;
         self.voter.end_batch(recipient, member, || {
             let (sender, receiver) = oneshot::channel();
@@ -55,7 +58,8 @@ impl Quorum {
     }
 
     /// Whether [`Quorum::admit_command`] can refuse or hold anything.
-    pub fn gates_commands(&self) -> bool {
+    #[inline]
+    pub(crate) fn gates_commands(&self) -> bool {
         self.status.role.is_on() || self.voter.has_voters()
     }
 }

@@ -176,7 +176,7 @@ impl Replica {
             drop(crate::task::spawn_blocking(|| drop(old)));
         }
 
-        if !self.keyspace.is_suspended() || self.quorum.is_refetching() {
+        if !self.keyspace.is_suspended() || self.quorum.voter.is_refetching() {
             return;
         }
         let Some(member) = self.node.member_mut() else { return };

@@ -21,7 +21,7 @@ impl Replica {
         let Some(member) = self.node.member_mut() else { return true };
 
         // A new replica has nothing that the others are missing.
-        if self.quorum.is_refetching() {
+        if self.quorum.voter.is_refetching() {
             self.is_handed_over = true;
             return true;
         }
