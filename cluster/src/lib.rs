@@ -184,8 +184,6 @@ mod peers;
 
 mod handle;
 
-mod primary;
-
 mod supervisor;
 
 #[cfg(feature = "metrics")]

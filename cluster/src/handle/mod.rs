@@ -25,7 +25,6 @@ use crate::keyspace::{Index, Keyspace, Sizes};
 use crate::memory::eviction::{AccessTimes, Policy};
 use crate::peers::{ConnectionInfo, PeerCommand};
 use crate::protocol::messages::Messenger;
-use crate::quorum::Quorum;
 use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, Queue, WriteResult};
 use crate::status::{AWAITS_SECOND_MEMBER, Health, NotReady, PAIR, Phase, Status};
 use crate::transport::Stream;
@@ -382,19 +381,6 @@ impl Handle {
         let result = self.read_keyspace(step).await;
         tokio::task::yield_now().await;
         result
-    }
-
-    /// Like [`Handle::read`], for the election of the Redis primary. Returns `None` if the node has stopped.
-    pub(crate) async fn with_quorum<T: Send + 'static>(
-        &self,
-        step: impl FnOnce(&mut Quorum, &mut Member<Heap>) -> T + Send + 'static,
-    ) -> Option<T> {
-        let answer = self.call(Queue::Reads, |reply| {
-            Command::Election(Box::new(|quorum, member| {
-                let _ = reply.send(step(quorum, member));
-            }))
-        });
-        answer.await
     }
 
     /// Runs a short function inside the replica task, and applies the request timeout.

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::counts::{Count, Counts};
-use crate::status::{AWAITS_SECOND_MEMBER, ElectionStatus, NotReady, Phase, ProcessStatus, Status};
+use crate::status::{AWAITS_SECOND_MEMBER, ElectionStatus, NotReady, PeerStatus, Phase, ProcessStatus, Status};
 
 fn describe_impediment(impediment: Impediment) -> &'static str {
     match impediment {
@@ -35,6 +35,8 @@ fn describe_advice(advice: Advice) -> String {
 pub(super) struct Election {
     status: Status,
     process: watch::Sender<ProcessStatus>,
+    peer_changes: watch::Receiver<PeerStatus>,
+    process_changes: watch::Receiver<ProcessStatus>,
     counts: Arc<Counts>,
     expected_members: usize,
     /// Ends the current term of this node.
@@ -60,10 +62,24 @@ impl Election {
         Self {
             status: status.clone(),
             process,
+            peer_changes: status.watch_peers(),
+            process_changes: status.watch_process(),
             counts: Arc::clone(&config.counts),
             expected_members: config.expected_members,
             term: None,
             warning: None,
+        }
+    }
+
+    /// Waits for a change of the peers or of the process, which includes this node's own ballot. Cancelling the call
+    /// loses nothing.
+    pub(super) async fn status_changed(&mut self) {
+        tokio::select! {
+            biased;
+            // The peer manager may have exited.
+            Ok(()) = self.peer_changes.changed() => {}
+            // This cannot fail while `self.process` exists.
+            _ = self.process_changes.changed() => {}
         }
     }
 

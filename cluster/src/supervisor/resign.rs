@@ -1,31 +1,19 @@
-//! The task that makes the replica task take the steps of the election.
+//! The first step of a graceful shutdown: the Redis primary hands its role over.
 
 use std::time::Duration;
 
 use rumormill_quorum::HAND_OVER_TIMEOUT;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
 use crate::handle::Handle;
-use crate::quorum::Quorum;
 use crate::status::{Phase, ProcessStatus};
 
 /// How long shutdown waits for the last replies on forwarded connections.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs until the node has stopped.
-pub(crate) async fn elect(handle: Handle) {
-    let mut status = handle.status().clone();
-    while let Some(due) = handle.with_quorum(Quorum::step_election).await {
-        tokio::select! {
-            changed = status.changed() => if changed.is_err() { return },
-            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
-        }
-    }
-}
-
-/// The first step of a graceful shutdown: hands the role over, and lets forwarded connections deliver their replies.
-pub(crate) async fn resign(handle: &Handle, process: &watch::Sender<ProcessStatus>) {
+/// Waits for the hand-over, and lets forwarded connections deliver their replies.
+pub(super) async fn resign(handle: &Handle, process: &watch::Sender<ProcessStatus>) {
     let role = &handle.status().role;
     if !role.is_on() {
         return;
