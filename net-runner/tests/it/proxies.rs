@@ -272,3 +272,20 @@ fn a_body_that_declares_too_much_is_refused_before_it_is_sent() {
         assert!(response.starts_with("HTTP/1.1 413"), "{request:.100}: {response}");
     }
 }
+
+#[test]
+fn a_write_without_a_body_states_its_length() {
+    for words in [&["leave"][..], &["sets", "add", "s", "e"], &["put", "k", ""], &["expire", "k", "5"]] {
+        let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = proxy.local_addr().unwrap().to_string();
+        let mut ctl = binary(&[&["ctl", "--node", &address], words].concat()).spawn().unwrap();
+
+        let (client, _) = proxy.accept().unwrap();
+        let lines = BufReader::new(&client).lines().map(Result::unwrap);
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        ctl.kill().unwrap();
+        ctl.wait().unwrap();
+
+        assert!(head.iter().any(|line| line.starts_with("content-length: ")), "{head:?}");
+    }
+}
