@@ -152,6 +152,36 @@ fn each_key_that_cannot_be_copied_is_named_and_leaves_no_part_behind() {
 }
 
 #[test]
+fn fields_that_expire_during_an_import_are_no_change() {
+    let target = Node::with_redis("n1", &[]);
+    let mut readings = 0;
+    let url = scripted(move |words| {
+        readings += usize::from(words[0] == "SCAN");
+        let is_first = readings == 1;
+        Some(match words {
+            ["INFO", "keyspace"] => "+db0:keys=4,subexpiry=3".into(),
+            ["SCAN", ..] if is_first => page("0", &["emptied", "good", "racing", "shrunk"]),
+            ["SCAN", ..] => page("0", &["good", "racing", "shrunk"]),
+            ["TYPE", "good"] | ["GET", _] => "+string".into(),
+            ["TYPE", _] => "+hash".into(),
+            ["PTTL", _] => ":-1".into(),
+            ["HSCAN", "shrunk", ..] if !is_first => page("0", &["lasting", "1"]),
+            ["HSCAN", ..] => page("0", &["lasting", "1", "expiring", "2"]),
+            ["HPTTL", ..] if is_first => "*2\r\n:-1\r\n:500".into(),
+            // The field has expired between the two commands.
+            ["HPTTL", "racing", ..] => "*2\r\n:-1\r\n:-2".into(),
+            ["HPTTL", ..] => "*1\r\n:-1".into(),
+            _ => "-ERR no".into(),
+        })
+    });
+
+    let (_, text) = import(&target, &url, &[]);
+
+    assert!(text.contains(r#"not copied: "racing" in database 0: TTLs of hash fields"#), "{text}");
+    target.resp().expect(&[("GET good", "string"), ("HKEYS shrunk", "[lasting]"), ("EXISTS racing", ":0")]);
+}
+
+#[test]
 fn a_source_that_disconnects_fails_the_import() {
     let target = Node::with_redis("n1", &[]);
     let url = scripted(|words| match words {

@@ -88,9 +88,9 @@ fn deadline(reply: Reply, requested_at: Instant) -> Result<Option<Deadline>, Out
     }
 }
 
-/// A field with a TTL would never expire on the node.
+/// A field with a TTL would never expire on the node. One that is missing has expired since it was read.
 fn refuse_field_ttls(reply: Reply) -> Result<(), Outcome> {
-    if reply?.iter().all(|ttl| ttl.starts_with(b"-")) {
+    if reply?.iter().all(|ttl| ttl == b"-1") {
         return Ok(());
     }
     Err(Outcome::NotWritten("TTLs of hash fields are not supported".into()))
@@ -337,12 +337,13 @@ impl<'a> Copier<'a> {
                         continue;
                     }
 
-                    self.fingerprints.record(self.reading, &key, checksum(0, kind, &strings), deadline)?;
+                    let checksum = checksum(0, kind, &strings);
                     if kind == Kind::Hash && self.has_field_ttls {
                         self.queue_field_ttls(&key, &strings);
-                        unchecked.push((key, line));
+                        unchecked.push((key, line, checksum, deadline));
                     } else {
                         drop(strings);
+                        self.fingerprints.record(self.reading, &key, checksum, deadline)?;
                         self.stage(&key, &line)?;
                     }
                 }
@@ -350,10 +351,16 @@ impl<'a> Copier<'a> {
         }
 
         // The replies about the TTLs of fields follow those of the whole pipeline.
-        for (key, line) in unchecked {
+        for (key, line, checksum, deadline) in unchecked {
             match refuse_field_ttls(self.connection.reply().await?) {
-                Ok(()) => self.stage(&key, &line)?,
-                Err(outcome) => self.record(&key, outcome),
+                Ok(()) => {
+                    self.fingerprints.record(self.reading, &key, checksum, deadline)?;
+                    self.stage(&key, &line)?;
+                }
+                Err(outcome) => {
+                    self.fingerprints.record_field_ttls(self.reading, &key)?;
+                    self.record(&key, outcome);
+                }
             }
         }
         Ok(large)
@@ -402,6 +409,7 @@ impl<'a> Copier<'a> {
             if kind == Kind::Hash && self.has_field_ttls && !strings.is_empty() {
                 self.queue_field_ttls(key, &strings);
                 if let Err(outcome) = refuse_field_ttls(self.connection.reply().await?) {
+                    self.fingerprints.record_field_ttls(self.reading, key)?;
                     return Ok(Err(outcome));
                 }
             }

@@ -33,7 +33,8 @@ pub(super) struct Deadline {
 /// What a reading has seen of a key.
 #[derive(Deserialize, Serialize)]
 struct Fingerprint {
-    checksum: u64,
+    /// `None` for a hash whose fields have TTLs. It changes and vanishes without a writer.
+    checksum: Option<u64>,
     /// Bounds of the deadline, in milliseconds since [`Fingerprints::origin`].
     deadline_ms: Option<[u64; 2]>,
 }
@@ -50,11 +51,11 @@ impl Fingerprint {
             }
             (one, other) => one == other,
         };
-        has_same_deadline && self.checksum == other.checksum
+        self.checksum.is_none() || (has_same_deadline && self.checksum == other.checksum)
     }
 
     fn may_have_expired(&self, now_ms: u64) -> bool {
-        self.deadline_ms.is_some_and(|[earliest, _]| earliest <= now_ms + DRIFT_MS)
+        self.checksum.is_none() || self.deadline_ms.is_some_and(|[earliest, _]| earliest <= now_ms + DRIFT_MS)
     }
 }
 
@@ -90,10 +91,21 @@ impl Fingerprints {
         deadline: Option<Deadline>,
     ) -> io::Result<()> {
         let bounds = |Deadline { earliest, uncertainty }| [earliest, earliest + uncertainty].map(|at| self.millis(at));
-        let fingerprint = serde_json::to_vec(&Fingerprint { checksum, deadline_ms: deadline.map(bounds) })?;
+        let fingerprint = Fingerprint { checksum: Some(checksum), deadline_ms: deadline.map(bounds) };
+        self.push(reading, key, &fingerprint)
+    }
 
+    /// Leaves a hash whose fields have TTLs out of the comparison.
+    pub(super) fn record_field_ttls(&mut self, reading: Reading, key: &Key) -> io::Result<()> {
+        match reading {
+            Reading::First => self.push(reading, key, &Fingerprint { checksum: None, deadline_ms: None }),
+            Reading::Copy => Ok(()),
+        }
+    }
+
+    fn push(&mut self, reading: Reading, key: &Key, fingerprint: &Fingerprint) -> io::Result<()> {
         let sorter = if reading == Reading::First { &mut self.first } else { &mut self.copied };
-        sorter.push(key.to_string().as_bytes(), &fingerprint)
+        sorter.push(key.to_string().as_bytes(), &serde_json::to_vec(fingerprint)?)
     }
 
     /// Names a key that a client has created, changed or deleted between the readings. One may have expired.
