@@ -22,10 +22,14 @@ type Origin = (u64, Option<u128>);
 /// The first line of a file describes the current log. During a swap, a second line describes the next one.
 type Entry = (Saved, u64, Option<Origin>);
 
-fn origin(folder: &Path, log: LogFile) -> Option<Origin> {
-    let log = fs::metadata(log.path(folder)).ok()?;
+/// `None` if the log does not exist.
+fn origin(folder: &Path, log: LogFile) -> io::Result<Option<Origin>> {
+    let log = match fs::metadata(log.path(folder)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        log => log?,
+    };
     let created = log.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-    Some((log.ino(), created.map(|since_epoch| since_epoch.as_nanos())))
+    Ok(Some((log.ino(), created.map(|since_epoch| since_epoch.as_nanos()))))
 }
 
 fn checksum(json: &str) -> String {
@@ -44,7 +48,8 @@ fn render(entry: &Entry) -> io::Result<String> {
 
 /// Returns what was saved, and the id of the storage unless the directory is a copy, which may be missing writes.
 pub(super) fn load(folder: &Path) -> Option<Loaded> {
-    let log = origin(folder, LogFile::Current);
+    // A log of unknown origin counts as a copy, which is the safe choice.
+    let log = origin(folder, LogFile::Current).unwrap_or(None);
 
     // The first file is written first, so if it is intact, it is never older than the second.
     FILES.iter().find_map(|name| {
@@ -75,14 +80,14 @@ pub(super) fn write_save(folder: &Path, Save { saved, storage, replaces }: &Save
 }
 
 fn save(folder: &Path, saved: &Saved, storage: u64) -> io::Result<()> {
-    write(folder, &render(&(saved.clone(), storage, origin(folder, LogFile::Current)))?)
+    write(folder, &render(&(saved.clone(), storage, origin(folder, LogFile::Current)?))?)
 }
 
 /// Rule *Swap*: replaces the current log, which `old` describes, by the next one. The record first describes both, so
 /// that the rename switches the log and its descent in one step. After an error, the call can be repeated.
 fn swap_logs(folder: &Path, old: &Descent, saved: &Saved, storage: u64) -> io::Result<()> {
-    if let Some(next) = origin(folder, LogFile::Next) {
-        let current = (Saved { descent: old.clone(), ..saved.clone() }, storage, origin(folder, LogFile::Current));
+    if let Some(next) = origin(folder, LogFile::Next)? {
+        let current = (Saved { descent: old.clone(), ..saved.clone() }, storage, origin(folder, LogFile::Current)?);
         write(folder, &(render(&current)? + &render(&(saved.clone(), storage, Some(next)))?))?;
         fs::rename(LogFile::Next.path(folder), LogFile::Current.path(folder))?;
     }
@@ -155,6 +160,20 @@ mod tests {
         saved.descent.base = 0;
         assert_eq!(load(&folder), Some((saved, None)));
 
+        fs::remove_dir_all(folder).unwrap();
+    }
+
+    #[test]
+    fn a_next_log_that_cannot_be_examined_fails_the_swap() {
+        let folder = folder("unreadable");
+        let (old, new) = (in_term(7), in_term(8));
+        save(&folder, &old, STORAGE).unwrap();
+        let next_log = LogFile::Next.path(&folder);
+        std::os::unix::fs::symlink(&next_log, &next_log).unwrap();
+
+        assert!(swap_logs(&folder, &old.descent, &new, STORAGE).is_err());
+
+        assert_eq!(load(&folder), Some((old, Some(STORAGE))));
         fs::remove_dir_all(folder).unwrap();
     }
 
