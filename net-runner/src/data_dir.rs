@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use rumormill_cluster::runner::data_dir::{describe_other_names, other_names};
+use rumormill_cluster::runner::identity::host_name;
 
 /// Follows every failure to open the default directory, which the user may not know of.
 pub(crate) const CHOICES: &str = "--data-dir DIR chooses another directory, and --data-dir off keeps the data in memory \
@@ -32,5 +33,17 @@ pub(crate) fn name(data_dir: &Path, host_name: &str, is_standalone: bool) -> Res
         [] => Ok(host_name.to_owned()),
         [previous] if is_standalone => Ok(previous.clone()),
         others => Err(describe_other_names(data_dir, host_name, others)),
+    }
+}
+
+/// Warns if the node `name` is about to start empty beside the data that it would have without `--name`.
+pub(crate) fn warn_of_unnamed_data(data_dir: &Path, name: &str) {
+    let others = other_names(data_dir, name);
+    if let Some(host_name) = host_name().filter(|host_name| others.contains(host_name)) {
+        tracing::warn!(
+            "{name} starts empty, although {} has the data of {host_name}, which is the name of a node without \
+             --name. To keep that data, pass --name {host_name}",
+            data_dir.display()
+        );
     }
 }

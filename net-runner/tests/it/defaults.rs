@@ -228,6 +228,24 @@ fn a_single_node_with_data_serves_alone_after_it_gets_a_secret() {
 }
 
 #[test]
+fn a_node_that_gets_a_name_is_told_how_to_grow_with_its_data() {
+    let folder = Folder::new("new-name");
+    ask_once(&folder, &mut node_in(&folder, &SINGLE), "SET plan gold");
+
+    let named = Logged::start(&folder, node_in(&folder, &SINGLE).arg("--name=n1"));
+    assert!(named.after("n1 starts empty, although ").starts_with(&folder.at("rumormill")));
+    let name = named.after("To keep that data, pass --name ");
+    drop(named);
+
+    let first = start_member(&folder, &name, &[REDIS]);
+    let others = ["n2", "n3"].map(|other| start_member(&folder, other, &[REDIS, &first.join(&name)]));
+    for node in &others {
+        until("the node is ready", || node.is_ready());
+        assert_eq!(ask_primary(node, "GET plan"), "gold");
+    }
+}
+
+#[test]
 fn a_first_seed_with_another_secret_starts_no_cluster() {
     let folder = Folder::new("refused-seed");
     let two = Node::start_with_secret("n2", "another secret of that length", &[]);
