@@ -173,7 +173,8 @@ impl<S: Product> Engine<S> {
                     reached(Rare::DeletedAgain, true);
                     self.on_accepted(accepted, NO_SOURCE_PEER, reading.now.at);
                 }
-                Ok(None) => {}
+                // A node that is leaving makes no change. Its repair removes the value instead, which a refusal would pause.
+                Ok(None) | Err(WriteError::Removed) => {}
                 Err(error) => {
                     // The dot stays unmarked, so the peer resends the write.
                     let outcome = Outcome::Refused(error.for_peer());

@@ -143,3 +143,25 @@ fn a_store_that_is_full_of_tombstones_accepts_a_key() {
 
     assert_eq!(reply["body"]["type"], "write_ok");
 }
+
+#[test]
+fn a_leaving_node_hands_over_a_deletion_whose_tombstone_it_has_evicted() {
+    const KEYS: i64 = 4;
+
+    for strategy in Strategy::ALL {
+        let mut sim = pair(strategy, Protocol::PlainMap, KEYS as usize);
+        execute(&mut sim, put(0));
+        sim.fall_silent(60_000);
+
+        sim.partition(&[PEER]);
+        for key in 0..2 * KEYS {
+            execute(&mut sim, Operation::Delete { key: Value::Int(key) });
+        }
+        sim.with(WRITER, |node, now| node.leave(now)).unwrap();
+        sim.heal();
+        sim.run_for_ms(120_000);
+
+        assert_eq!(sim.node(PEER).store().map.get(Value::Int(0)), None, "{strategy:?}");
+        assert_eq!(sim.node(PEER).members().count(), 1, "{strategy:?}");
+    }
+}
