@@ -49,6 +49,35 @@ struct Sample {
     frontiers: Frontiers,
 }
 
+/// The repair of the holes that a member had before it followed the current claim.
+///
+/// Rule *No gaps*: a former primary may have skipped an acknowledged write in favor of a command that no other member
+/// has received. The new leader stores that write, but gossip does not send it, because this member's version vector
+/// covers it. No transfer is in flight either, so only the hole shows that the write is missing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Repair {
+    #[default]
+    Due,
+    Running,
+    Complete,
+}
+
+impl Repair {
+    /// Starts or continues the repair. Call it once a round has arrived: the leader then stores all acknowledged
+    /// writes, and this member's version vector covers them.
+    fn advance(&mut self, leader: &str, member: &mut Member<Heap>, now: Now) {
+        let is_needed = member.deletion_stats().holes > 0 && leader != member.id(member.me()) && Rule::NoGaps.is_on();
+        if !is_needed {
+            *self = Self::Complete;
+            return;
+        }
+
+        let Some(leader) = member.index_of(leader) else { return };
+        let is_complete = member.repair_from(now, leader, *self == Self::Due);
+        *self = if is_complete { Self::Complete } else { Self::Running };
+    }
+}
+
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
@@ -68,6 +97,7 @@ pub(crate) struct Follower {
     pub(crate) is_behind: bool,
     /// The latest value of [`Member::received_holes`].
     received_holes: u64,
+    repair: Repair,
     /// The latest durable round. This node has every write that was acknowledged up to it.
     pub(crate) confirmed: Option<ConfirmedRound>,
 }
@@ -244,6 +274,16 @@ impl Follower {
         let has_arrived = |round: &Round, member: &Member<Heap>| {
             round.seq <= frontier && stores(member, &round.frontiers) && has_caught_up()
         };
+        if self.repair != Repair::Complete {
+            let has_first_arrived = self.arriving.front().is_some_and(|(_, round)| has_arrived(round, member));
+            if has_first_arrived {
+                self.repair.advance(&self.leader, member, now);
+            }
+            if self.repair != Repair::Complete {
+                return;
+            }
+        }
+
         while let Some((id, round)) = self.arriving.pop_front_if(|(_, round)| has_arrived(round, member)) {
             let ticket = member.save_now(now);
             self.saving.truncate(QUEUED_ROUNDS_MAX - 1);

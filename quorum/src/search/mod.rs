@@ -12,6 +12,7 @@ mod nemesis;
 mod network;
 mod outside;
 mod process;
+mod regressions;
 mod setup;
 mod transcripts;
 mod world;

@@ -1,0 +1,43 @@
+//! Faults that the search finds only once in thousands of runs.
+
+use super::dice::Dice;
+use super::network::Cut;
+use super::process::Process;
+use super::setup::{MS, SECOND, Seat, Setup};
+use super::world::World;
+
+/// Writes each of the three registers that the assertions compare.
+fn write_registers(world: &mut World, primary: Seat) {
+    for _ in 0..3 {
+        world.act(primary, Process::run_command);
+    }
+    world.run(100 * MS);
+}
+
+#[test]
+fn a_member_repairs_the_holes_from_a_former_primary_before_it_confirms_a_round() {
+    let mut world = World::new(Setup::calm(3), Dice::new(1));
+    world.settle();
+    let primary = world.primaries()[0];
+    let (laggard, successor) = ((primary + 1) % 3, (primary + 2) % 3);
+
+    // Commands that only the primary stores supersede acknowledged ones that the laggard is missing.
+    world.isolate(&[laggard], Cut::Gossip);
+    write_registers(&mut world, primary);
+    world.cut(&[primary], &[successor], Cut::Everything);
+    write_registers(&mut world, primary);
+
+    // The laggard receives only the message that skips the acknowledged values.
+    world.cut(&[primary], &[laggard], Cut::Nothing);
+    let has_holes = |world: &World| world.process(laggard).unwrap().member().deletion_stats().holes > 0;
+    assert!(world.run_until(SECOND, has_holes));
+    world.isolate(&[primary], Cut::Everything);
+
+    // The next primary needs the laggard's confirmation.
+    world.cut(&[laggard], &[successor], Cut::Nothing);
+    let has_failed_over = world.run_until(5 * SECOND, |world| world.primaries() == [successor]);
+    world.finish();
+
+    assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
+    assert!(has_failed_over);
+}
