@@ -5,6 +5,16 @@ use super::network::Cut;
 use super::process::Process;
 use super::setup::{MS, SECOND, Seat, Setup};
 use super::world::World;
+use super::{new_world, run};
+
+#[track_caller]
+fn assert_passes(seed: u64) {
+    let mut world = new_world(seed);
+
+    run(&mut world);
+
+    assert!(world.outside.violation.is_none(), "seed {seed}: {:?}", world.outside.violation);
+}
 
 /// Writes each of the three registers that the assertions compare.
 fn write_registers(world: &mut World, primary: Seat) {
@@ -40,4 +50,12 @@ fn a_member_repairs_the_holes_from_a_former_primary_before_it_confirms_a_round()
 
     assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
     assert!(has_failed_over);
+}
+
+/// Two of five voters have the mode `majority`. One of the other three is wiped, and rejoins. For a moment, it knows
+/// only those three as members, which are a quorum without the mode.
+#[test]
+fn a_node_that_knows_only_some_members_does_not_dissolve_the_voters() {
+    assert_passes(3_899_900_499_795_527_189);
+    assert_passes(15_479_577_767_129_531_804);
 }

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rumormill_core::replicated::Status as Membership;
 use rumormill_core::storage::Heap;
-use rumormill_core::{Instant, Member};
+use rumormill_core::{Instant, Member, ServiceApi as _};
 
 use super::Voter;
 use super::fence::departure_of;
@@ -114,8 +115,17 @@ impl<R> Voter<R> {
             Some(ballot) => ballot.standing.as_ref().is_some_and(|standing| standing.never_leads),
             None => name == me && self.config.mode != PrimaryMode::Majority,
         };
-        let is_abandoned =
-            members.iter().all(is_mode_off) && voters.has_quorum(|name| members.contains(name), |_| None);
+        // A node that is joining learns the voters from a ballot, but the members one by one. Those that it has yet to
+        // learn of may have the mode `majority`.
+        let is_out = |name: &str| {
+            let status = member.index_of(name).and_then(|node| member.replica().store.members.status(node));
+            status == Some(Membership::Out)
+        };
+        let knows_all_members =
+            !self.replica.is_catching_up && voters.names().all(|name| members.contains(name) || is_out(name));
+        let is_abandoned = knows_all_members
+            && members.iter().all(is_mode_off)
+            && voters.has_quorum(|name| members.contains(name), |_| None);
 
         if voters.are_founded() && (is_quorum_lost || is_last_voter || is_abandoned) {
             let voters = Arc::new(Voters::dissolved(self.record.term));
