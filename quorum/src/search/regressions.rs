@@ -59,3 +59,10 @@ fn a_node_that_knows_only_some_members_does_not_dissolve_the_voters() {
     assert_passes(3_899_900_499_795_527_189);
     assert_passes(15_479_577_767_129_531_804);
 }
+
+/// A request to join is delayed for seconds. It arrives after its sender has announced its departure, but before that
+/// sender has exited.
+#[test]
+fn the_cluster_settles_although_a_departure_overtakes_a_request_to_join() {
+    assert_passes(448_278_827_180_211_601);
+}

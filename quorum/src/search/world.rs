@@ -296,8 +296,13 @@ impl World {
 
     fn deliver(&mut self) {
         let Some(packet) = self.outside.network.receive() else { return };
-        // An operator would have to remove such a node again.
-        if matches!(packet.payload, Payload::Join { .. }) && !self.machines[packet.from].is_installed {
+
+        // A request to join that is overtaken by its sender's departure would admit that node again, and an operator
+        // would have to remove it. The departure starts to spread while the machine is still installed.
+        let sender = &self.machines[packet.from];
+        let is_retired = sender.process.as_ref().is_some_and(|process| process.member().replica().is_retired());
+        let is_departing = !sender.is_installed || (sender.is_asked_to_leave && is_retired);
+        if matches!(packet.payload, Payload::Join { .. }) && is_departing {
             return;
         }
         match &mut self.machines[packet.to].pause {
