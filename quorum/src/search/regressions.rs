@@ -66,3 +66,18 @@ fn a_node_that_knows_only_some_members_does_not_dissolve_the_voters() {
 fn the_cluster_settles_although_a_departure_overtakes_a_request_to_join() {
     assert_passes(448_278_827_180_211_601);
 }
+
+#[test]
+fn the_end_of_a_run_restarts_a_process_that_was_shutting_down() {
+    let mut world = World::new(Setup::calm(3), Dice::new(1));
+    world.settle();
+    let primary = world.primaries()[0];
+
+    // The unanswered command delays the hand-over.
+    world.act(primary, Process::run_command);
+    world.resign(primary);
+    assert!(world.process(primary).is_some());
+    world.finish();
+
+    assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
+}

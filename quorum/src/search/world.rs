@@ -403,6 +403,16 @@ impl World {
         self.client_interval_us = None;
         self.outside.network.loss_percent = 0;
         self.heal();
+
+        // A process that is still shutting down exits later, and has to be started again.
+        let is_resigning = |world: &Self| {
+            (0..SEATS).filter_map(|seat| world.process(seat)).any(|process| process.phase == Phase::Resigning)
+        };
+        if is_resigning(self) {
+            self.await_liveness("a process does not shut down", |world| !is_resigning(world));
+            self.heal();
+        }
+
         self.await_liveness("the cluster does not settle and converge", |world| {
             let digests = Vec::from_iter((0..SEATS).filter_map(|seat| Some(world.process(seat)?.member().digest())));
             world.is_settled() && digests.iter().all(|digest| *digest == digests[0])
