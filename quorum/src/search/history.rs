@@ -163,6 +163,9 @@ impl History {
             if let Some((earlier, before)) = previous {
                 limit = self.check_step(earlier, before, state).map_err(explain)?.or(limit);
             }
+            if self.awaits_carried_command(reader, state, end) {
+                limit = Some(Limit::CarriedCommand);
+            }
             // A late command has no place in the order.
             if limit != Some(Limit::CarriedCommand) {
                 limit = self.check_order(reader, state).map_err(explain)?.or(limit);
@@ -170,6 +173,13 @@ impl History {
             previous = Some((reader, state));
         }
         Ok(limit)
+    }
+
+    /// Whether a carried command takes effect after this read, although it ran before. The read can then have the part
+    /// of the carried commands that has arrived so far.
+    fn awaits_carried_command(&self, reader: WriteId, state: &State, end: &State) -> bool {
+        let mut late = end.markers.range(..reader).filter(|id| !state.markers.contains(id));
+        late.any(|id| self.writes[*id].is_carried)
     }
 
     /// A read has what was acknowledged, and nothing that has failed.
@@ -265,4 +275,28 @@ fn a_limit_excuses_a_wrong_state_only_if_the_command_has_met_its_cause() {
     assert_eq!(history.check(&torn), Ok(Some(Limit::SplitTail)));
     history.writes[0].outcome = Outcome::Acknowledged { before: 1 };
     assert!(history.check(&torn).is_err());
+}
+
+#[test]
+fn a_read_may_have_a_part_of_the_carried_commands_only_while_the_rest_is_arriving() {
+    let now = Now { at: rumormill_core::Instant::ZERO, wall_us: Some(rumormill_sim::EPOCH_US) };
+    let options = super::setup::Setup { has_disks: false, ..super::setup::Setup::calm(1) }.core_options(1, 1);
+    let mut member = Member::<Heap>::join_with_options(options, "n1", ["n1"], now).unwrap();
+
+    // Commands 0 and 1 stay unanswered, and the successor's confirmed read has only the marker of command 0.
+    let mut history = History::default();
+    for (seat, term) in [(0, 1), (0, 1), (1, 2)] {
+        history.execute(seat, Some(LineId { family: 1, term }), false, &mut member, now).unwrap();
+    }
+    history.writes[2].outcome = Outcome::Acknowledged { before: 3 };
+    history.writes[2].read = Some(State { markers: [0].into(), registers: Registers::default() });
+    let end = history.read_state(&member.keys(now));
+    assert!(history.check(&end).is_err());
+
+    history.writes[0].is_carried = true;
+    history.writes[1].is_carried = true;
+    assert_eq!(history.check(&end), Ok(Some(Limit::CarriedCommand)));
+
+    let without_rest = State { markers: [0, 2].into(), registers: [Some(0), None, Some(2), Some(2)] };
+    assert!(history.check(&without_rest).is_err());
 }
