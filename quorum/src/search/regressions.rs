@@ -1,5 +1,7 @@
 //! Faults that the search finds only once in thousands of runs.
 
+use rumormill_sim::Condition;
+
 use super::dice::Dice;
 use super::network::Cut;
 use super::process::Process;
@@ -77,6 +79,32 @@ fn the_end_of_a_run_restarts_a_process_that_was_shutting_down() {
     world.act(primary, Process::run_command);
     world.resign(primary);
     assert!(world.process(primary).is_some());
+    world.finish();
+
+    assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
+}
+
+#[test]
+fn a_newcomer_whose_first_command_waits_for_the_disk_does_not_count_as_empty() {
+    let newcomer = 3;
+    let mut world = World::new(Setup { first_library: newcomer, ..Setup::calm(3) }, Dice::new(1));
+    world.settle();
+    let primary = world.primaries()[0];
+
+    // The newcomer knows no voters yet, so the reply to its command waits only for its own disk.
+    world.isolate(&[newcomer], Cut::Everything);
+    world.start(newcomer);
+    world.run(100 * MS);
+    world.set_disk(newcomer, Condition::Stands);
+    world.act(newcomer, Process::run_command);
+
+    // It joins a primary that is cut off with an unanswered command, so that line has to be discarded.
+    world.isolate(&[primary], Cut::Everything);
+    world.cut(&[primary], &[newcomer], Cut::Nothing);
+    world.act(primary, Process::run_command);
+    world.run(SECOND);
+    world.set_disk(newcomer, Condition::Works);
+    world.run(10 * SECOND);
     world.finish();
 
     assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);

@@ -51,7 +51,9 @@ impl<R> Voter<R> {
                 return Some(gossip);
             }
 
-            let is_new = || self.record.voters.rank == (0, 0) && member.all_rows().all(|row| row.highest() == 0);
+            // Rule *Cover*: no row shows a change that waits for the disk, but its reply may need no quorum.
+            let is_empty = || member.latest_change() == 0 && member.all_rows().all(|row| row.highest() == 0);
+            let is_new = || self.record.voters.rank == (0, 0) && is_empty();
             if self.lineage.line().is_none() && (is_new() || !Rule::Cover.is_on()) {
                 self.lineage.start_in(line);
             }
