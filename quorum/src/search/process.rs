@@ -80,6 +80,9 @@ pub(super) struct Process {
     /// The node has got its first line while it was empty, so it cannot have been without one and had data.
     pub(super) has_started_in_line: bool,
 
+    /// The highest change of each row that the process had before its first round from the writer of that row.
+    accepted_early: Frontiers,
+
     uncommitted: VecDeque<Uncommitted>,
     /// The latest term in which a command has read all keys.
     read_in: Option<LineId>,
@@ -165,6 +168,7 @@ impl Process {
             leaving: Leaving::No,
             phase: Phase::Serving,
             has_started_in_line: false,
+            accepted_early: Frontiers::new(),
             uncommitted: VecDeque::new(),
             read_in: None,
             resumed_us: None,
@@ -256,14 +260,24 @@ impl Process {
         // The core rejects the gossip of a node that is no member here.
         let _ = self.node.handle_compact(now, NAMES[from], gossip);
 
-        let known = self.voter.unconfirmed(self.member()).map(|known| (self.member().id(known.node), known.epoch));
+        let member = self.node.member().unwrap();
+        let known = self.voter.unconfirmed(member).map(|known| (member.id(known.node), known.epoch));
+        for row in member.all_rows() {
+            let writer = member.id(row.node);
+            if !writer.is_empty() && known != Some((writer, row.epoch)) {
+                self.accepted_early.insert((seat_of(writer), row.epoch), row.highest());
+            }
+        }
+
         match tail {
             // Until its first round from that leader, a member accepts a part of a message that follows a gap.
             Tail::Own { epoch, latest, .. } if known != Some((NAMES[from], epoch)) => {
                 self.note_split(&[((from, epoch), latest)].into(), outside);
             }
             Tail::Own { epoch, confirmed, .. } => {
-                let received = before.max(confirmed) + 1..=self.frontier(from, epoch);
+                // A message that fills the gap moves the frontier over that part, but has not delivered it.
+                let early = self.accepted_early.get(&(from, epoch)).copied().unwrap_or(0);
+                let received = before.max(confirmed).max(early) + 1..=self.frontier(from, epoch);
                 if !received.is_empty() {
                     let checked = Assertions::check_tail(subject!(self, now), &outside.history, from, epoch, received);
                     outside.heed(self.seat, checked);

@@ -109,3 +109,12 @@ fn a_newcomer_whose_first_command_waits_for_the_disk_does_not_count_as_empty() {
 
     assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
 }
+
+/// A newcomer accepts a part of the unconfirmed changes beyond a gap before its first round, which is a documented
+/// limit. The message that fills the gap arrives after that round.
+#[test]
+fn the_message_that_fills_a_gap_is_not_blamed_for_an_earlier_split() {
+    // That part comes from the leader in the first run, and from a follower in the second.
+    assert_passes(5_936_569_410_983_594_214);
+    assert_passes(91_654_724_530_509_668);
+}

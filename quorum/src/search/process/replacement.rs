@@ -86,6 +86,7 @@ impl Process {
         self.incarnation = self.incarnation.max(self.member().incarnation()) + 1;
         self.catch_up = catch_up;
         self.is_disk_full = false;
+        self.accepted_early.clear();
         self.uncommitted.clear();
         self.readmissions.clear();
 
