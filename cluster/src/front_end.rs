@@ -22,9 +22,9 @@ pub use crate::memory::{SERVICE_ENTRY_BYTES, VALUE_BYTES_MAX, name_bytes_max};
 // The primary: which member it is, the streams that lead to it, and its right to write.
 pub use crate::status::{ElectionStatus, VACANCY_TIMEOUT};
 pub use crate::transport::Stream;
-pub use crate::transport::stream::STALLED_STREAMS_MAX;
+pub use crate::transport::stream::{REQUEST_STREAM, STALLED_STREAMS_MAX};
 pub use rumormill_quorum::ballot::{Ballot, Endpoint};
-pub use rumormill_quorum::{Primary, Recipient, Refusal};
+pub use rumormill_quorum::{Primary, Refusal};
 
 // Published messages travel between the members.
 pub use crate::protocol::messages::{Messenger, Publication, Topic};

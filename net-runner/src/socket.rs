@@ -4,7 +4,6 @@ use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use rumormill_cluster::runner::Handle;
+use rumormill_cluster::runner::http::lines;
 
 /// Further clients wait.
 const CONNECTIONS_MAX: usize = 64;
@@ -99,10 +99,10 @@ async fn serve_client(stream: UnixStream, handle: Handle, line_bytes: usize) -> 
         if count == 0 || is_overlong {
             return None;
         }
-        Some((line.trim_ascii().to_vec(), read))
+        Some((line.trim_ascii().to_vec().into(), read))
     });
 
-    let mut replies = pin!(handle.lines(lines));
+    let mut replies = lines::execute(&handle, lines);
     while let Some(reply) = replies.next().await {
         timeout(WRITE_TIMEOUT, write.write_all(&reply)).await??;
     }

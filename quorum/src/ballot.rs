@@ -248,6 +248,9 @@ pub struct Ballot {
     /// As the primary, the node would confirm nothing: its mode is `any`.
     #[serde(rename = "unconfirmed", skip_serializing_if = "std::ops::Not::not")]
     pub is_unconfirmed: bool,
+    /// As the primary, the node would serve the HTTP requests that other members forward.
+    #[serde(rename = "requests", skip_serializing_if = "std::ops::Not::not")]
+    pub serves_requests: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leave: Option<Leave>,
 }

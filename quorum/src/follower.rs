@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now, ServiceApi as _, Unconfirmed};
+use rumormill_core::{Instant, Member, Now, ServiceApi as _, Unconfirmed};
 
 use crate::ballot::{ConfirmedRound, Frontiers};
 use crate::random::Random;
@@ -32,6 +32,14 @@ struct Source {
     reported: u64,
     /// See [`Round::confirmed`].
     confirmed: Option<u64>,
+}
+
+/// A round whose changes are still arriving.
+#[derive(Debug)]
+struct ArrivingRound {
+    id: u64,
+    received_at: Instant,
+    round: Round,
 }
 
 /// A round that has arrived, and waits for the disk.
@@ -88,8 +96,7 @@ pub(crate) struct Follower {
     pub(crate) is_due: bool,
     /// Until the first round: what this node stored when it voted.
     voted: Option<Frontiers>,
-    /// The rounds whose changes are still arriving, with their ids.
-    arriving: VecDeque<(u64, Round)>,
+    arriving: VecDeque<ArrivingRound>,
     saving: VecDeque<SavingRound>,
     source: Option<Source>,
     sample: Sample,
@@ -100,6 +107,8 @@ pub(crate) struct Follower {
     repair: Repair,
     /// The latest durable round. This node has every write that was acknowledged up to it.
     pub(crate) confirmed: Option<ConfirmedRound>,
+    /// See [`Voter::current_at`](crate::Voter::current_at).
+    pub(crate) current_at: Option<Instant>,
 }
 
 impl Follower {
@@ -135,6 +144,7 @@ impl Follower {
         request: Request,
         record: &mut Record,
         member: &mut Member<Heap>,
+        now: Instant,
     ) -> Option<Answer> {
         let Request { claim, id, record: Record { term, .. }, .. } = request;
         let is_new_claim = claim != self.answer.claim;
@@ -151,8 +161,8 @@ impl Follower {
 
         record.merge(&request.record);
 
-        // The queued rounds are dropped, because their ids would confirm unrelated rounds of the new leader. `source`
-        // and `confirmed` describe this node's data, which a new claim does not change, and the take-over needs them.
+        // The queued rounds are dropped, because their ids would confirm unrelated rounds of the new leader. The fields
+        // that stay describe this node's data, which a new claim does not change, and the take-over needs them.
         if is_new_claim {
             *self = Self {
                 leader: Arc::clone(from),
@@ -160,6 +170,7 @@ impl Follower {
                 answer: Answer { claim, ..Answer::default() },
                 source: self.source.take(),
                 confirmed: self.confirmed,
+                current_at: self.current_at,
                 ..Self::default()
             };
         }
@@ -169,7 +180,7 @@ impl Follower {
         self.answer.heard = id;
 
         match request.round {
-            Some(round) => self.receive_round(from, id, round, member),
+            Some(round) => self.receive_round(from, id, round, member, now),
             None => {
                 // Rule *Leader completeness*: the vote counts once the claimant stores all of this. That includes the
                 // dormant rows, in case the claimant has lost its data. The frontiers are those of the first request,
@@ -181,7 +192,7 @@ impl Follower {
         None
     }
 
-    fn receive_round(&mut self, from: &Arc<str>, id: u64, round: Round, member: &Member<Heap>) {
+    fn receive_round(&mut self, from: &Arc<str>, id: u64, round: Round, member: &Member<Heap>, now: Instant) {
         let Round { epoch, confirmed, .. } = round;
         match &mut self.source {
             Some(source) if source.name == *from && source.epoch == epoch => source.confirmed = confirmed,
@@ -199,7 +210,7 @@ impl Follower {
 
         // In a full queue, this round replaces the last one.
         self.arriving.truncate(QUEUED_ROUNDS_MAX - 1);
-        self.arriving.push_back((id, round));
+        self.arriving.push_back(ArrivingRound { id, received_at: now, round });
     }
 
     /// Updates `is_behind`. The ids of rounds are times on the leader's clock.
@@ -271,11 +282,11 @@ impl Follower {
         }
 
         // A round omits the dormant rows, so reaching its frontiers is not enough for a member that is catching up.
-        let has_arrived = |round: &Round, member: &Member<Heap>| {
+        let has_arrived = |ArrivingRound { round, .. }: &ArrivingRound, member: &Member<Heap>| {
             round.seq <= frontier && stores(member, &round.frontiers) && has_caught_up()
         };
         if self.repair != Repair::Complete {
-            let has_first_arrived = self.arriving.front().is_some_and(|(_, round)| has_arrived(round, member));
+            let has_first_arrived = self.arriving.front().is_some_and(|round| has_arrived(round, member));
             if has_first_arrived {
                 self.repair.advance(&self.leader, member, now);
             }
@@ -284,7 +295,12 @@ impl Follower {
             }
         }
 
-        while let Some((id, round)) = self.arriving.pop_front_if(|(_, round)| has_arrived(round, member)) {
+        while let Some(arrived) = self.arriving.pop_front_if(|round| has_arrived(round, member)) {
+            let ArrivingRound { id, received_at, round } = arrived;
+            if !round.may_be_stale {
+                self.current_at = Some(received_at);
+            }
+
             let ticket = member.save_now(now);
             self.saving.truncate(QUEUED_ROUNDS_MAX - 1);
             self.saving.push_back(SavingRound { ticket, round: StoredRound { id, seq: round.seq } });
@@ -313,7 +329,7 @@ impl Follower {
 
         // Rules *Ceiling* and *Joint consensus*: the leader acts on these two values, so they have to survive a
         // restart.
-        Some(Answer { ceiling_us: saved.ceiling_us, rank: saved.voters.rank, vote, ..self.answer })
+        Some(Answer { ceiling_us: saved.ceiling_us, rank: saved.voters.rank, vote, promises: true, ..self.answer })
     }
 }
 
@@ -340,7 +356,7 @@ mod tests {
 
         /// Returns the term in the refusal, if there is one.
         fn receive(&mut self, request: Request) -> Option<u64> {
-            self.follower.receive(&"n2".into(), request, &mut self.record, &mut self.member)?.refusal
+            self.follower.receive(&"n2".into(), request, &mut self.record, &mut self.member, self.now.at)?.refusal
         }
 
         fn observe(&mut self) {

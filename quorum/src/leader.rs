@@ -19,10 +19,12 @@ use self::take_over::Merge;
 use crate::asks::Asks;
 use crate::ballot::{Progress, VoterSet, Voters};
 use crate::line::{Line, Writer};
+use crate::promise::LEASE_US;
 use crate::random::Random;
 use crate::record::Record;
 use crate::roster::Roster;
 use crate::rule::Rule;
+use crate::unconfirmed::{OtherChanges, OwnChanges};
 use crate::window::{Mark, Window};
 use crate::wire::{Answer, Request, Round, Rows, frontiers, push};
 
@@ -41,7 +43,7 @@ const BATCH_INTERVAL_US: u64 = 2_000;
 const SPARE_INTERVAL_US: u64 = 10_000;
 /// A full member that has been behind for this long is not expected to catch up.
 const FULL_TIMEOUT_US: u64 = 2_000_000;
-/// Writes that no Redis client waits for start a round once they fill this much of the window.
+/// Writes that no client of the primary waits for start a round once they fill this much of the window.
 const ROUND_PERCENT: u64 = 25;
 /// How far a new ceiling is ahead of the clock. It is renewed halfway.
 const CEILING_MARGIN_US: u64 = 4_000_000;
@@ -51,13 +53,12 @@ const COMMAND_STAMPS: u64 = 1_000_000;
 /// The ceiling is not renewed after this long without a write, so that idle disks stay idle.
 const IDLE_TIMEOUT_US: u64 = 60_000_000;
 
-/// Where the replies of a batch go.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Recipient {
-    /// A client of this node.
-    Client,
-    /// The member that has forwarded the client.
-    EntryNode,
+/// What a batch of commands may have done. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Effect {
+    Reads,
+    Deletes,
+    Writes,
 }
 
 /// What a leader has to know about the connections.
@@ -73,8 +74,7 @@ pub struct Traffic {
 #[derive(Debug)]
 pub(crate) struct Waiter<R> {
     pub(crate) change: Ticket,
-    pub(crate) only_deletes: bool,
-    pub(crate) recipient: Recipient,
+    pub(crate) effect: Effect,
     pub(crate) reply: R,
 }
 
@@ -129,6 +129,10 @@ pub(crate) struct Leader<R> {
     awaits_ceiling: bool,
 
     window: Window,
+    pub(crate) own_changes: OwnChanges,
+    other_changes: OtherChanges,
+    /// The end of the lease.
+    pub(crate) leased_until: u64,
     /// The latest change that a round has included.
     sent_seq: u64,
     /// The id of the latest request. Ids are also times; see [`Request::id`].
@@ -189,6 +193,9 @@ impl<R> Leader<R> {
             ceiling_us: 0,
             awaits_ceiling: false,
             window,
+            own_changes: OwnChanges::new(),
+            other_changes: OtherChanges::default(),
+            leased_until: 0,
             sent_seq: 0,
             latest_id: 0,
             awaited_id: 0,
@@ -280,6 +287,18 @@ impl<R> Leader<R> {
             self.window.confirm(member.latest_change());
         }
         self.window.record(latest_mark(member));
+        self.own_changes.note_latest(member.latest_change());
+    }
+
+    /// Whether a quorum stores this node's changes up to `seq`.
+    pub(crate) fn is_confirmed(&self, seq: u64) -> bool {
+        seq <= self.window.confirmed()
+    }
+
+    /// Rule *Read index*: whether a read that has seen this node's changes up to `seq` needs no round.
+    pub(crate) fn may_answer_read(&self, seq: u64, member: &Member<Heap>, now: u64) -> bool {
+        let is_confirmed = self.is_confirmed(seq) && self.other_changes.are_confirmed(self.confirmed_id, member);
+        (is_confirmed && now < self.leased_until) || self.is_blocked || !Rule::ReadIndex.is_on()
     }
 
     /// The changes that have to travel together.
@@ -359,10 +378,8 @@ impl<R> Leader<R> {
 
         // `WAIT` counts every follower.
         let is_awaited_by_client = self.traffic.awaits_copies;
-        // An entry node has to get a write before its reply, because the client may continue over HTTP on that node.
-        let has_forwarded_write = self.unsent.iter().any(|waiter| waiter.recipient == Recipient::EntryNode);
         let is_overdue = self.sent_at >= self.broadcast_at + SPARE_INTERVAL_US;
-        let needs_all = self.is_urgent || is_awaited_by_client || has_forwarded_write || is_overdue;
+        let needs_all = self.is_urgent || is_awaited_by_client || is_overdue;
         if self.writer().is_some() && !needs_all {
             let stored_id = |name: &Arc<str>| self.answers.get(name).map(|answer| answer.stored.id);
             followers.sort_by_key(|name| (**name != *me, Reverse(stored_id(name))));
@@ -434,6 +451,9 @@ impl<R> Leader<R> {
         }
 
         self.sent_seq = member.replica().own_seq();
+        if self.has_taken_over() {
+            self.other_changes.include_in_round(id, member);
+        }
         let round = self.has_taken_over().then(|| Round {
             epoch: member.own_epoch(),
             seq: self.sent_seq,
@@ -441,6 +461,7 @@ impl<R> Leader<R> {
             challenges: self.answers.values().filter_map(|answer| answer.challenge).collect(),
             line: self.line.clone(),
             frontiers: frontiers(member, Rows::Awake),
+            may_be_stale: self.sent_at >= self.leased_until,
         });
         let record = Record { term: self.term, voters, ..*record };
         (Request { claim: self.claim, id, record, round, best_base: self.best_base }, receivers)
@@ -545,15 +566,15 @@ impl<R> Leader<R> {
     }
 
     /// Rule *Confirmation*: releases the replies of the confirmed rounds. A blocked leader also drops the other
-    /// waiters, which makes their batches fail, except for deletions from a full store.
+    /// waiters, which makes their batches fail, except for reads, and for deletions from a full store.
     fn release_replies(&mut self, now: u64) {
         while let Some((id, waiter)) = self.sent.pop_front_if(|(id, _)| *id <= self.confirmed_id || self.is_blocked) {
             // The id of a round is also the time at which it was sent.
             self.round_trip_us = now.saturating_sub(id);
 
             let is_confirmed = id <= self.confirmed_id;
-            let frees_space = waiter.only_deletes && !self.roster.full_disks.block_writes;
-            if is_confirmed || frees_space {
+            let frees_space = waiter.effect == Effect::Deletes && !self.roster.full_disks.block_writes;
+            if is_confirmed || frees_space || waiter.effect == Effect::Reads {
                 self.released.push(waiter.reply);
             }
         }
@@ -587,6 +608,7 @@ impl<R> Leader<R> {
     fn adopt_voters(&mut self, record: &Record) {
         self.voters = Arc::clone(&record.voters);
         self.voters_since = self.latest_id + 1;
+        self.leased_until = 0;
         self.is_urgent = true;
     }
 
@@ -603,6 +625,10 @@ impl<R> Leader<R> {
         self.confirmed_id = self.confirmed_id.max(stored_id);
         self.ceiling_us = self.ceiling_us.max(self.confirmed_by_quorum(|answer| answer.ceiling_us));
         self.window.confirm(self.confirmed_by_quorum(|answer| answer.stored.seq));
+
+        // The id of a request is also the time at which it was sent.
+        let promised_at = self.confirmed_by_quorum(|answer| if answer.promises { answer.heard } else { 0 });
+        self.leased_until = if promised_at > 0 { promised_at + LEASE_US } else { 0 };
 
         self.is_blocked = self.roster.full_disks.block_writes || self.is_blocked_by_full_stores();
         if self.is_blocked {

@@ -9,7 +9,7 @@
 //! # Vocabulary
 //!
 //! - The *leader* is the member that claims a term. It is the Redis *primary* once it serves.
-//! - A *command* is a write that a Redis client sends.
+//! - A *command* is a write that runs on the primary, for a client of any interface.
 //! - The *record* is Raft's persistent state: the term, the voters and the ceiling of timestamps.
 //! - A member's *storage* is a random id, which changes if the member may have lost writes.
 //! - A version vector has a *row* for each epoch of each writer. A row's *frontier* is the sequence number reached.
@@ -24,6 +24,8 @@
 //! 3. Each member, including this one, queues the round in `Follower::receive`, waits for its changes in
 //!    `Follower::observe`, and confirms it in `Follower::poll_answer` once they are durable.
 //! 4. `Leader::advance` counts the answers. Once a quorum has confirmed the round, [`Event::Reply`] returns the reply.
+//!
+//! A batch that only reads takes the same path, unless all that it has read is confirmed and the leader has a *lease*.
 
 #![allow(missing_docs, reason = "only `rumormill-cluster` uses this crate, and a comment would repeat many names")]
 
@@ -52,6 +54,10 @@ mod wire;
 
 mod window;
 
+mod unconfirmed;
+
+mod promise;
+
 mod asks;
 
 mod holds;
@@ -70,7 +76,7 @@ mod voter;
 mod search;
 
 pub use election::Withdrawal;
-pub use leader::{Recipient, Traffic};
+pub use leader::Traffic;
 pub use line::{Descent, Line};
 pub use lineage::{Discard, Replacement};
 pub use record::{Record, Saved};

@@ -5,13 +5,14 @@
 
 /// A rule, with the reason for it.
 ///
-/// The rules up to `Window` ensure that each primary stores all writes that its predecessors have acknowledged. Those
-/// up to `Family` ensure that it never gains a command that it has served without; `lineage.rs` defines their terms.
-/// The others belong to the election. They limit how long two nodes serve, and protect the voters.
+/// The rules up to `Window` ensure that each primary stores all writes that its predecessors have acknowledged, and the
+/// next two that its reads are current. Those up to `Family` ensure that it never gains a command that it has served
+/// without; `lineage.rs` defines their terms. The others belong to the election. They limit how long two nodes serve,
+/// and protect the voters.
 ///
 /// There is one exception. While full stores prevent the take-over or all confirmations, the leader is *blocked*. It
-/// then serves reads and acknowledges deletions without a quorum, so that clients can free space. So do the other
-/// interfaces while their own store or the primary's is full. A discard can drop such a deletion.
+/// then serves reads and acknowledges deletions without a quorum, so that clients can free space. So does the
+/// library while its own store or the primary's is full. A discard can drop such a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// A quorum is a majority of the voters that still have their storage, or all of them with any storage. A wiped
@@ -41,9 +42,15 @@ pub(crate) enum Rule {
     /// The unconfirmed changes stay few and travel together. Otherwise a successor could have a state that its
     /// primary has never had.
     Window,
+    /// The reply to a read waits for a round too, unless a quorum stores all that it has read, and the primary has a
+    /// lease. Otherwise it could show a write that is lost later, or miss one that a successor has acknowledged.
+    ReadIndex,
+    /// For 1.5 s after a leader's request, and after its own start, a member votes for no successor, unless that leader
+    /// has withdrawn. Otherwise a successor could serve during the lease.
+    Promise,
 
-    /// Every interface answers a write only once a quorum stores it, or a discard could drop an acknowledged write.
-    /// Changes of the membership are exempt, because they may restore a quorum.
+    /// A write that is no command is answered only once a quorum stores it too, or a discard could drop an acknowledged
+    /// write. Changes of the membership are exempt, because they may restore a quorum.
     Hold,
     /// Gossip carries its line, and is merged only within the line that the member has saved. Otherwise late commands
     /// would spread.
@@ -66,11 +73,11 @@ pub(crate) enum Rule {
 
     /// A primary executes commands only within 2 s of its latest step of the election. After a longer gap it was
     /// suspended, and first waits to learn whether it was replaced.
-    Lease,
+    Suspension,
     /// A restarted member counts for a candidate only once it has reached all members, or has run for 5 s. Until then
     /// a primary may still count on its previous process.
     SettledVotes,
-    /// In mode `majority`, a primary withdraws as soon as no quorum follows it, so that it stops serving stale reads.
+    /// In mode `majority`, a primary withdraws as soon as no quorum follows it, so that its clients go to a successor.
     CheckQuorum,
     /// The first voters need the votes of all members. A node that may have lost its data makes no claim while it is
     /// alone, or more of its seeds are silent than it reaches members. It would found a second cluster.

@@ -90,4 +90,6 @@ pub struct Surroundings {
     pub awaits_second_member: bool,
     /// The number of seed addresses that do not answer.
     pub silent_seeds: usize,
+    /// See [`Ballot::serves_requests`].
+    pub serves_requests: bool,
 }

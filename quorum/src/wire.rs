@@ -99,6 +99,9 @@ pub(crate) struct Round {
     pub(crate) challenges: Vec<u64>,
     pub(crate) line: Option<Line>,
     pub(crate) frontiers: Frontiers,
+    /// The leader had no lease, so a successor may have acknowledged writes that this round is missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) may_be_stale: bool,
 }
 
 /// A member's whole state in a term. A later answer replaces a lost one.
@@ -124,6 +127,9 @@ pub(crate) struct Answer {
     /// The term of the member's line.
     #[serde(default)]
     pub(crate) line: Option<u64>,
+    /// The member keeps rule *Promise*.
+    #[serde(default)]
+    pub(crate) promises: bool,
 }
 
 /// A round that a member stores. On the wire, it is the pair `[id, seq]`.

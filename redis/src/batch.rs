@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill_cluster::front_end::{Direction, Job, JobContext, Recipient, Refusal, Reservation, Turn};
+use rumormill_cluster::front_end::{Direction, Job, JobContext, Refusal, Reservation, Turn};
 use rumormill_core::Member;
 use rumormill_core::storage::Heap;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -39,7 +39,6 @@ pub(super) enum ReadSize {
 pub(super) struct Batch {
     pub(super) requests: Requests,
     pub(super) session: Session,
-    pub(super) recipient: Recipient,
     /// What the replies wait for, if the primary's writes need a majority.
     pub(super) confirmation: Option<oneshot::Receiver<()>>,
     /// For a `WAIT` in that case: the sequence number that each other member has confirmed.
@@ -71,7 +70,6 @@ impl Batch {
         let batch = Self {
             requests: Requests::default(),
             session: Session::new(shared),
-            recipient: Recipient::Client,
             confirmation: None,
             confirmed_seqs: None,
             input: profile.reservation(&shared.pool, Direction::Input),
@@ -252,11 +250,11 @@ impl Batch {
 }
 
 impl Job for Batch {
-    fn run(&mut self, node: &mut JobContext<'_>) -> Option<Recipient> {
+    fn run(&mut self, node: &mut JobContext<'_>) -> bool {
         // The node may lead a later term than the one in which the client has connected.
         if node.status.role.is_on() && (self.session.client.is_closing || *self.stops.borrow()) {
             self.refuse(Refusal::Deposed);
-            return None;
+            return false;
         }
 
         // The batch may have been queued before a discard.
@@ -271,7 +269,7 @@ impl Job for Batch {
 
         self.shrink_large_buffers();
         self.account();
-        (!self.session.replies.bytes.is_empty()).then_some(self.recipient)
+        !self.session.replies.bytes.is_empty()
     }
 
     fn refuse(&mut self, refusal: Refusal) {

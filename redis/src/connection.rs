@@ -9,13 +9,14 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use rumormill_cluster::front_end::{
-    Access, Count, Direction, Queue, Recipient, Reservation, Stream, WAIT_TIMEOUT, access, deadline_after,
+    Access, Count, Direction, Queue, Reservation, Stream, WAIT_TIMEOUT, access, deadline_after,
 };
 use rumormill_core::Receipt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::abandoned::ABANDON_TIME;
 use super::batch::{Batch, READ_AHEAD_BYTES, ReadSize};
 use super::budget::IDLE_TIME;
 use super::clients::{Addresses, Profile};
@@ -79,7 +80,6 @@ pub(super) async fn serve(
     let profile = Arc::new(Profile::new(addresses));
     let (mut batch, returns) = Batch::new(shared, &profile, stops.clone());
     batch.session.client.profile = Arc::clone(&profile);
-    batch.recipient = if forwarded.is_some() { Recipient::EntryNode } else { Recipient::Client };
     let stall_permits = forwarded.as_ref().map(|forwarded| forwarded.stall_permits);
     batch.session.client.entry_tokens = forwarded.and_then(|forwarded| forwarded.entry_tokens);
     let _registration = shared.clients.register(batch.session.client.id, &profile);
@@ -133,6 +133,7 @@ impl Connection<'_> {
         // The connection is idle after two ticks without a batch. Resetting a timer for each batch would cost more.
         let mut tick = pin!(sleep(IDLE_TIME / 2));
         let mut idle_ticks = 0;
+        let mut retrying_since = None;
 
         while !batch.session.client.is_closing {
             if self.outbox.is_full() && batch.grant.is_none() {
@@ -179,12 +180,20 @@ impl Connection<'_> {
             self.send_replies(&mut batch).await?;
 
             queue = Queue::Reads;
-            match batch.session.pause.take() {
+            let pause = batch.session.pause.take();
+            retrying_since.take_if(|_| !matches!(pause, Some(Pause::Retry)));
+            match pause {
                 // The runtime would otherwise poll the other sockets only every 61 steps.
                 None if self.is_busy || batch.requests.peek().is_some() => tokio::task::yield_now().await,
                 None => {}
                 Some(Pause::Write) => queue = Queue::Writes,
-                Some(Pause::Retry) => sleep(RETRY_INTERVAL).await,
+                Some(Pause::Retry) => {
+                    let since = *retrying_since.get_or_insert_with(Instant::now);
+                    let has_closed = self.await_retry(&mut batch).await?;
+                    if has_closed && since.elapsed() >= ABANDON_TIME {
+                        return Ok(());
+                    }
+                }
                 Some(Pause::Memory(Duration::ZERO)) => tokio::task::yield_now().await,
                 Some(Pause::Memory(delay)) => sleep(delay).await,
                 Some(Pause::Buffers(direction, bytes)) => tokio::select! {
@@ -197,6 +206,21 @@ impl Connection<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Waits until a refused command is tried again. Returns whether the client has closed its side meanwhile.
+    async fn await_retry(&mut self, batch: &mut Batch) -> io::Result<bool> {
+        let had_input_ended = self.has_input_ended;
+        let mut retry = pin!(sleep(RETRY_INTERVAL));
+        loop {
+            let may_read = !self.has_input_ended && batch.requests.input().len() < READ_AHEAD_BYTES;
+            let transfer = if may_read { Transfer::try_reading(batch, ReadSize::Keep) } else { Transfer::WriteOnly };
+            tokio::select! {
+                biased;
+                result = self.transfer(batch, transfer) => result?,
+                () = &mut retry => return Ok(self.has_input_ended && !had_input_ended),
+            }
+        }
     }
 
     /// Applies a change of the tokens file.

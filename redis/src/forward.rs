@@ -9,22 +9,23 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use rumormill_cluster::front_end::access::{TOKEN_RECORD_BYTES, Tokens};
-use rumormill_cluster::front_end::{Count, ElectionStatus, STALLED_STREAMS_MAX, Stream, VACANCY_TIMEOUT};
+use rumormill_cluster::front_end::{
+    Count, ElectionStatus, REQUEST_STREAM, STALLED_STREAMS_MAX, Stream, VACANCY_TIMEOUT,
+};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::batch::READ_AHEAD_BYTES;
+use super::abandoned::{ABANDON_TIME, Screened};
 use super::budget::CONNECTION_BYTES;
 use super::clients::Addresses;
 use super::connection::{self, CLIENT_TIMEOUT, Forwarded, LINGER_TIMEOUT, STALL_TIME};
 use super::context::Shared;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// A client that has closed after this wait for an election has given up. Otherwise it may merely have ended its input.
-const ABANDON_TIME: Duration = Duration::from_millis(100);
+/// A primary has sent at least one round in this time, unless its link has stalled.
+const SILENCE_TIME: Duration = Duration::from_millis(750);
 /// A task lets the others run after it has copied this much.
 const YIELD_AFTER_BYTES: usize = 64 << 10;
 
@@ -93,17 +94,15 @@ impl Router {
         stops: watch::Receiver<bool>,
     ) -> io::Result<()> {
         let status = self.shared.handle.status();
+        let has_just_resumed = status.has_just_resumed();
         let Routing { route, election_wait } = if status.role.is_on() {
             Box::pin(self.route()).await
         } else {
             Routing { route: Route::Here(stops), election_wait: Duration::ZERO }
         };
 
-        let may_have_moved = election_wait >= ABANDON_TIME && status.replica().members.len() > 1;
-        if may_have_moved && matches!(route, Route::Here(_) | Route::Forwarded(..)) {
-            // Its commands would otherwise run after those that it has sent to another node since.
-            let Some(open) = unless_closed(client) else { return Ok(()) };
-            client = open;
+        if status.role.is_on() {
+            client = Screened::wrap(client, status, has_just_resumed || election_wait >= ABANDON_TIME);
         }
         match route {
             Route::Here(stops) => return connection::serve(client, addresses, &self.shared, stops, None).await,
@@ -169,7 +168,7 @@ impl Router {
         let mut stream = self.shared.handle.open_stream(Arc::clone(primary)).await?;
 
         let tokens = self.shared.config.tokens.as_ref().map(|tokens| tokens.borrow().clone());
-        let records: Vec<_> = tokens.iter().flat_map(Tokens::records).take(u16::MAX.into()).collect();
+        let records: Vec<_> = tokens.iter().flat_map(Tokens::records).take(usize::from(REQUEST_STREAM) - 1).collect();
         let count = (records.len() as u16).to_be_bytes();
         stream.write_all(&[&count[..], records.as_flattened()].concat()).await.ok()?;
 
@@ -198,21 +197,28 @@ impl Router {
             Some(())
         };
         let upstream = async {
-            tokio::select! {
+            let has_given_up = tokio::select! {
                 biased;
-                _ = async { process.wait_for(|process| process.election.is_resigning).await.is_ok() } => {}
-                Some(()) = revoked => {}
-                _ = copy(&mut requests, &mut to_primary, None) => {}
-            }
+                _ = async { process.wait_for(|process| process.election.is_resigning).await.is_ok() } => false,
+                Some(()) = revoked => false,
+                idle = copy(&mut requests, &mut to_primary, None) => idle.is_ok_and(|idle| idle >= ABANDON_TIME),
+            };
             let _ = to_primary.shutdown().await;
             // Many clients read nothing until they have sent their whole pipeline.
             let _ = tokio::io::copy(&mut requests, &mut tokio::io::sink()).await;
-            std::future::pending::<()>().await;
+            if !has_given_up {
+                return std::future::pending().await;
+            }
+
+            // The end of the relay resets the stream, so that no command arrives when a stalled link recovers.
+            while status.staleness().is_none_or(|age| age < SILENCE_TIME) {
+                sleep(RETRY_INTERVAL).await;
+            }
         };
 
         tokio::select! {
             biased;
-            result = copy(&mut replies, &mut to_client, Some(&self.stall_permits)) => result,
+            result = copy(&mut replies, &mut to_client, Some(&self.stall_permits)) => result.map(drop),
             () = upstream => Ok(()),
         }
     }
@@ -220,7 +226,7 @@ impl Router {
     /// Serves the clients that other members forward. Never returns.
     pub(super) async fn serve_forwarded(self: &Arc<Self>) {
         let handle = &self.shared.handle;
-        let mut streams = handle.accept_streams().await;
+        let mut streams = handle.accept_clients();
         let mut process = handle.status().watch_process();
         if !handle.status().role.is_on() && process.wait_for(|now| now.election.primary.is_ok()).await.is_ok() {
             tracing::warn!(
@@ -229,17 +235,17 @@ impl Router {
             );
         }
 
-        while let Some(stream) = streams.recv().await {
+        while let Some((token_count, stream)) = streams.recv().await {
             let router = Arc::clone(self);
-            tokio::spawn(async move { router.serve_stream(stream).await });
+            tokio::spawn(async move { router.serve_stream(token_count, stream).await });
         }
         std::future::pending::<()>().await;
     }
 
-    async fn serve_stream(&self, mut stream: Stream) -> io::Result<()> {
+    async fn serve_stream(&self, token_count: u16, mut stream: Stream) -> io::Result<()> {
         let status = self.shared.handle.status();
         let counts = self.shared.handle.counts();
-        let entry_tokens = timeout(CLIENT_TIMEOUT, self.read_header(&mut stream)).await??;
+        let entry_tokens = timeout(CLIENT_TIMEOUT, self.read_tokens(token_count, &mut stream)).await??;
         let _drain = status.role.forwarded.subscribe();
 
         let Some(term_ended) = self.election().term_ended else { return stream.write_u8(Verdict::NOT_PRIMARY).await };
@@ -254,13 +260,14 @@ impl Router {
         timeout(CLIENT_TIMEOUT, stream.write_u8(Verdict::ACCEPTED)).await??;
         counts.one(Count::RedisAccepted);
         let forwarded = Forwarded { entry_tokens, stall_permits: &self.stall_permits };
-        let result = connection::serve(stream, None, &self.shared, term_ended, Some(forwarded)).await;
+        let result =
+            connection::serve(Screened::wrap(stream, status, false), None, &self.shared, term_ended, Some(forwarded))
+                .await;
         counts.one(if result.is_ok() { Count::RedisClosed } else { Count::RedisBroken });
         result
     }
 
-    async fn read_header(&self, stream: &mut Stream) -> io::Result<Option<Arc<Tokens>>> {
-        let count = stream.read_u16().await?;
+    async fn read_tokens(&self, count: u16, stream: &mut Stream) -> io::Result<Option<Arc<Tokens>>> {
         if count == 0 {
             return Ok(None);
         }
@@ -276,27 +283,13 @@ impl Router {
     }
 }
 
-/// Returns the client with its input intact, unless that input has ended within [`READ_AHEAD_BYTES`]. Never waits.
-fn unless_closed(mut client: Stream) -> Option<Stream> {
-    let mut input = Vec::new();
-    while input.len() < READ_AHEAD_BYTES {
-        match tokio::task::unconstrained(client.read_buf(&mut input)).now_or_never() {
-            Some(Ok(0) | Err(_)) => return None,
-            Some(Ok(_)) => {}
-            None => break,
-        }
-    }
-
-    let (requests, replies) = tokio::io::split(client);
-    Some(Box::new(tokio::io::join(io::Cursor::new(input).chain(requests), replies)))
-}
-
-/// Copies until `from` ends.
+/// Copies until `from` ends. Returns how long it had been idle by then.
 async fn copy(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     stall_permits: Option<&Semaphore>,
-) -> io::Result<()> {
+) -> io::Result<Duration> {
+    let mut idle_since = Instant::now();
     let mut buffer = Vec::with_capacity(CONNECTION_BYTES / 2);
     let mut copied = 0;
     while from.read_buf(&mut buffer).await? > 0 {
@@ -308,8 +301,9 @@ async fn copy(
             copied = 0;
             tokio::task::yield_now().await;
         }
+        idle_since = Instant::now();
     }
-    Ok(())
+    Ok(idle_since.elapsed())
 }
 
 /// With `stall_permits`, a write that blocks needs one of them, and times out if they run out.

@@ -18,6 +18,7 @@
 //! `limits.rs` has the limits, and `large.rs` checks the arguments against them. `budget.rs` retries a command that is
 //! short of memory, and `steps.rs` runs a long one in steps.
 
+mod abandoned;
 mod batch;
 mod budget;
 mod clients;

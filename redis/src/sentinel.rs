@@ -383,7 +383,7 @@ impl<'s> Sentinel<'s> {
         Ok(())
     }
 
-    fn append_master(&mut self, Primary { name, since, endpoint }: &Primary) {
+    fn append_master(&mut self, Primary { name, since, endpoint, .. }: &Primary) {
         self.append_record(&[
             ["name", self.master_name()],
             ["ip", &self.host(name, endpoint)],

@@ -424,7 +424,12 @@ impl Session {
                 if matches!(action, Action::Remove(..)) {
                     self.attempts.mode = Mode::AtomicIfSmall;
                 }
-                return self.transact(node, |cx| run_handler(cx, command, handler, args));
+                let before = node.member.latest_change();
+                let flow = self.transact(node, |cx| run_handler(cx, command, handler, args));
+                if class >= Class::Write && command.names_all_keys() {
+                    node.note_written(before, command.keys(args));
+                }
+                return flow;
             }
             (Action::Stepwise(command, _), None) => return self.run_step(command, class, args, node),
             (Action::Wait, None) => return self.start_wait(args, node),
@@ -451,15 +456,20 @@ impl Session {
         Ok(Flow::Done)
     }
 
-    /// Asks the node's gate before a command that may write.
+    /// Tells the node's gate about a command that uses data, and asks it before one that may write.
     #[inline]
     fn pass_gate(&mut self, command: &Command, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Flow> {
         let class = match (command.action, &self.queue) {
+            // The outcome depends on the watched keys.
+            (Action::Exec, Some(queue)) if !self.client.watched.is_empty() => queue.class().max(Class::Read),
             (Action::Exec, Some(queue)) => queue.class(),
             // The command is only queued.
             (_, Some(_)) => Class::Open,
             (_, None) => command.class,
         };
+        if class == Class::Read {
+            node.note_read(command.names_all_keys().then(|| command.keys(args)));
+        }
         if class < Class::Write {
             return Ok(Flow::Done);
         }

@@ -157,6 +157,17 @@ impl Command {
         matches!(self.names, First | KeyAndMembers | KeyAndPairs)
     }
 
+    /// Whether the command uses no other keys than its [`Command::keys`], in any database.
+    #[inline]
+    pub(super) fn names_all_keys(&self) -> bool {
+        match self.names {
+            NoKeys => false,
+            // A script can use keys that it does not declare.
+            Names::Counted { .. } => !self.is_scripting(),
+            First | Two | All | Pairs | KeyAndMembers | KeyAndPairs => true,
+        }
+    }
+
     pub(super) fn is_scripting(&self) -> bool {
         matches!(self.name, "eval" | "evalsha" | "eval_ro" | "evalsha_ro" | "script")
     }

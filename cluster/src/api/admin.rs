@@ -6,27 +6,24 @@ use std::pin::Pin;
 use std::sync::OnceLock;
 use std::task::{Context, Poll};
 
-use axum::Router;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body::{Frame, SizeHint};
-use hyper_util::service::TowerToHyperService;
 
 use crate::handle::Handle;
-use crate::http::{App, HttpConfig, RequestBody, router, serve_request};
+use crate::http::{Api, App, HttpConfig, RequestBody, serve_request};
 
 /// The node's HTTP API as a `tower` service. See [`Node::admin_service`](crate::Node::admin_service).
 #[derive(Clone)]
 pub struct AdminService {
-    app: App,
-    router: TowerToHyperService<Router>,
+    api: Api,
 }
 
 impl AdminService {
     /// All services of a node share one `App`, which samples the traffic from its creation on.
     pub(super) fn new(handle: &Handle, app: &OnceLock<App>) -> Self {
         let app = app.get_or_init(|| App::new(handle.clone(), HttpConfig::default()));
-        Self { app: app.clone(), router: TowerToHyperService::new(router(app.clone())) }
+        Self { api: Api::new(app) }
     }
 }
 
@@ -43,17 +40,13 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let Self { app, router } = self.clone();
-        Box::pin(async move { Ok(respond(&app, &router, request).await) })
+        let Self { api } = self.clone();
+        Box::pin(async move { Ok(respond(&api, request).await) })
     }
 }
 
-async fn respond(
-    app: &App,
-    router: &TowerToHyperService<Router>,
-    request: Request<impl RequestBody>,
-) -> Response<AdminBody> {
-    serve_request(app, router, request).await.map(AdminBody)
+async fn respond(api: &Api, request: Request<impl RequestBody>) -> Response<AdminBody> {
+    serve_request(api, request, || false).await.map(AdminBody)
 }
 
 impl Debug for AdminService {

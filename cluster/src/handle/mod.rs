@@ -25,13 +25,16 @@ use crate::keyspace::{Index, Keyspace, Sizes};
 use crate::memory::eviction::{AccessTimes, Policy};
 use crate::peers::{ConnectionInfo, PeerCommand};
 use crate::protocol::messages::Messenger;
+use crate::quorum::Confirmed;
 use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, Queue, WriteResult};
 use crate::status::{AWAITS_SECOND_MEMBER, Health, NotReady, PAIR, Phase, Status};
 use crate::transport::Stream;
 
 pub(crate) use copies::Required;
 #[cfg(feature = "http")]
-pub(crate) use lines::is_data_request;
+pub(crate) use lines::{is_data_request, is_write_request, readdress, refuse};
+#[cfg(feature = "http")]
+pub(crate) use pipeline::PIPELINE_DEPTH;
 
 /// How long a client waits for the replica task. The core drops a reply line that has waited 4 s for the disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,13 +71,13 @@ impl Access {
     }
 }
 
-/// A queued write. Dropping it does not cancel the write.
+/// A queued write. Dropping it cancels only a write that has to run on the primary, and only if it has not run yet.
 #[derive(Debug)]
 pub struct Pending(Reply);
 
 #[derive(Debug)]
 enum Reply {
-    One(oneshot::Receiver<WriteResult>),
+    One(oneshot::Receiver<WriteResult>, Confirmation),
     Batch(BatchResult<WriteResult>),
 }
 
@@ -85,7 +88,13 @@ impl Pending {
     /// The write was rejected, or the node stopped first.
     pub(crate) async fn committed(self) -> WriteResult {
         let result = match self.0 {
-            Reply::One(reply) => reply.await.ok(),
+            Reply::One(reply, confirmation) => {
+                let result = reply.await.ok();
+                if result.as_ref().is_some_and(|result| result.as_ref().err().is_none_or(OpError::shows_data)) {
+                    confirmation.wait().await?;
+                }
+                result
+            }
             Reply::Batch(mut batch) => batch.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()),
         };
         result.unwrap_or(Err(OpError::Unanswered))
@@ -100,7 +109,28 @@ pub(crate) struct Submitted {
 
 /// Sends requests to a node. Clones are cheap and refer to the same node.
 #[derive(Clone)]
-pub struct Handle(pub(crate) Arc<Shared>);
+pub struct Handle(pub(crate) Arc<Shared>, Standpoint);
+
+/// For whom a handle reads and writes data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standpoint {
+    /// For the local replica.
+    Replica,
+    /// For the cluster. Requests fail with [`OpError::NotPrimary`] on any other node than the primary.
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP API has such requests"))]
+    Primary,
+}
+
+/// Resolves when the result of a request may be used.
+#[derive(Debug, Default)]
+struct Confirmation(Option<oneshot::Receiver<()>>);
+
+impl Confirmation {
+    async fn wait(self) -> Result<(), OpError> {
+        let Some(confirmed) = self.0 else { return Ok(()) };
+        confirmed.await.map_err(|_| OpError::Unanswered)
+    }
+}
 
 pub(crate) struct Shared {
     pub(crate) status: Status,
@@ -132,6 +162,29 @@ impl std::fmt::Debug for Handle {
 }
 
 impl Handle {
+    pub(crate) fn new(shared: Shared) -> Self {
+        Self(Arc::new(shared), Standpoint::Replica)
+    }
+
+    /// A handle whose reads and writes are linearizable, and succeed only on the primary.
+    #[cfg(feature = "http")]
+    pub(crate) fn as_primary(&self) -> Self {
+        Self(Arc::clone(&self.0), Standpoint::Primary)
+    }
+
+    /// Whether a client's requests for data have to go to [`Handle::as_primary`], on this node or another. Those of the
+    /// library stay local.
+    #[cfg(feature = "http")]
+    pub(crate) fn needs_primary(&self) -> bool {
+        self.1 == Standpoint::Replica && !self.status().is_embedded && self.status().replica().needs_primary
+    }
+
+    /// Both ends of a request's confirmation.
+    fn confirmation(&self) -> (Option<Confirmed>, Confirmation) {
+        let (confirmed, confirmation) = (self.1 == Standpoint::Primary).then(oneshot::channel).unzip();
+        (confirmed, Confirmation(confirmation))
+    }
+
     pub fn name(&self) -> &str {
         &self.0.status.name
     }
@@ -185,6 +238,10 @@ impl Handle {
     /// # Errors
     /// The node does not accept such requests now.
     pub fn admit(&self, access: Access) -> Result<(), OpError> {
+        if self.1 == Standpoint::Primary && self.status().process().election.term_ended.is_none() {
+            return Err(OpError::NotPrimary);
+        }
+
         let is_change = access != Access::Read;
         if is_change && self.is_stopping() {
             return Err(OpError::Stopping);
@@ -285,12 +342,13 @@ impl Handle {
         };
 
         let (reply, result) = oneshot::channel();
-        permit.send(Command::Write { op, reply });
+        let (confirmed, confirmation) = self.confirmation();
+        permit.send(Command::Write { op, reply, confirmed });
         if let Some(name) = counter {
             // Later additions must not join a batch that is queued ahead of the reset or of a new window.
             self.0.open_batches.close(&name);
         }
-        Pending(Reply::One(result))
+        Pending(Reply::One(result, confirmation))
     }
 
     /// Queues a job, waiting for space if necessary. The job checks admission itself, and is dropped if the node stops.
@@ -319,7 +377,7 @@ impl Handle {
         if let Some(Some(copies)) = self.until(deadline, copied).await {
             return copies;
         }
-        self.read(move |member, _| member.copies_of(&receipt)).await.unwrap_or(1)
+        self.inspect(move |member, _| member.copies_of(&receipt)).await.unwrap_or(1)
     }
 
     /// Runs a short function on the core, after all writes queued before it. Back-pressure delays it.
@@ -364,23 +422,46 @@ impl Handle {
         &self,
         read: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,
     ) -> Result<T, OpError> {
-        // The request may have been admitted before a discard.
-        let read = |member: &mut _, keyspace: &mut Keyspace, now| {
-            if keyspace.is_suspended() { Err(OpError::Refetching) } else { Ok(read(member, keyspace, now)) }
-        };
-        self.run(Queue::Reads, read).await?
+        self.read_partly(read, |_| true).await
     }
 
-    /// Like [`Handle::read_keyspace`], for one step of a long read. It then yields, because the runtime would otherwise
-    /// poll the sockets only every few dozen steps.
+    /// Like [`Handle::read_keyspace`], for one step of a long read. On the primary, it waits for a confirmation only if
+    /// its result `shows_data`. That covers the earlier steps too.
+    ///
+    /// It then yields, because the runtime would otherwise poll the sockets only every few dozen steps.
     #[cfg(feature = "http")]
     pub(crate) async fn read_step<T: Send + 'static>(
         &self,
         step: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,
+        shows_data: fn(&T) -> bool,
     ) -> Result<T, OpError> {
-        let result = self.read_keyspace(step).await;
+        let result = self.read_partly(step, shows_data).await;
         tokio::task::yield_now().await;
         result
+    }
+
+    async fn read_partly<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,
+        shows_data: fn(&T) -> bool,
+    ) -> Result<T, OpError> {
+        let (confirmed, confirmation) = self.confirmation();
+        let answer = self.call(Queue::Reads, |reply| Command::Read {
+            read: Box::new(move |admitted| {
+                let result = admitted.map(|(member, keyspace, now)| read(member, keyspace, now));
+                let needs_confirmation = result.as_ref().is_ok_and(shows_data);
+                let _ = reply.send(result);
+                needs_confirmation
+            }),
+            confirmed,
+        });
+        let confirmed_answer = async {
+            let result = answer.await.ok_or(OpError::Unanswered)??;
+            // The term has ended, and a read can be repeated elsewhere.
+            confirmation.wait().await.map_err(|_| OpError::NotPrimary)?;
+            Ok(result)
+        };
+        self.until(Instant::now() + REQUEST_TIMEOUT, confirmed_answer).await.unwrap_or(Err(OpError::Unanswered))
     }
 
     /// Runs a short function inside the replica task, and applies the request timeout.
@@ -489,10 +570,19 @@ impl Handle {
         stream.await.ok()
     }
 
-    /// Lets peers open streams to this node, and returns their queue. It closes when the node has stopped.
-    pub async fn accept_streams(&self) -> mpsc::Receiver<Stream> {
+    /// Lets peers forward Redis clients to this node, and returns the queue of their streams, each with its first word.
+    /// Only the first call gets any.
+    pub fn accept_clients(&self) -> mpsc::Receiver<(u16, Stream)> {
         let (sender, streams) = mpsc::channel(STREAM_QUEUE_CAPACITY);
-        let _ = self.0.peer_commands.send(PeerCommand::AcceptStreams(sender)).await;
+        let _ = self.status().role.clients.set(sender);
+        streams
+    }
+
+    /// The same for HTTP requests.
+    #[cfg(feature = "http")]
+    pub(crate) fn accept_requests(&self) -> mpsc::Receiver<Stream> {
+        let (sender, streams) = mpsc::channel(STREAM_QUEUE_CAPACITY);
+        let _ = self.status().role.requests.set(sender);
         streams
     }
 

@@ -14,7 +14,7 @@ use super::lines::queue_of;
 use crate::replica::Queue;
 
 /// Requests of one client that may be in flight at once.
-const PIPELINE_DEPTH: usize = 64;
+pub(crate) const PIPELINE_DEPTH: usize = 64;
 /// Their replies may take one part in this many of the clients' free memory. The allocator keeps what they have used,
 /// and that reduces the pool for later requests.
 const REPLY_PARTS: usize = 16;
@@ -47,22 +47,23 @@ impl InFlight {
 }
 
 impl Handle {
-    /// Executes a client's lines, and returns the reply lines in request order.
+    /// Executes a client's lines on this node, and returns the reply lines in request order.
     pub fn lines<L: AsRef<[u8]> + Send>(
-        &self,
+        self,
         lines: impl Stream<Item = L> + Send,
     ) -> impl Stream<Item = Vec<u8>> + Send {
         let in_flight = InFlight { queue: Queue::Reads, lines: Arc::default(), writes: Arc::default() };
-        let replies = stream::unfold((Box::pin(lines), in_flight), move |(mut lines, mut in_flight)| async move {
+        let state = (self.clone(), Box::pin(lines), in_flight);
+        let replies = stream::unfold(state, |(handle, mut lines, mut in_flight)| async move {
             let line = lines.next().await?;
             let (queue, guard) = in_flight.admit(queue_of(line.as_ref())).await;
             // Queuing must not be left to the concurrent futures, which can make progress in any order.
-            let reply = self.submit_line(queue, line.as_ref()).await;
+            let reply = handle.submit_line(queue, line.as_ref()).await;
             let reply = async move {
                 let _guard = guard;
                 reply.await
             };
-            Some((reply, (lines, in_flight)))
+            Some((reply, (handle, lines, in_flight)))
         });
 
         // Each reply in flight can have the largest entry.

@@ -15,13 +15,13 @@ use rumormill_core::{Member, Now};
 use tokio::time::{Instant, timeout};
 
 use super::problem::{Problem, UNAVAILABLE};
-use super::{App, REQUEST_TIMEOUT, Request, RequestBody};
+use super::{App, REQUEST_TIMEOUT, Request, RequestBody, STREAMED_PATH};
 use crate::memory::pool::{Direction, QUEUED_RETRY_INTERVAL, Reservation, WAIT_TIMEOUT};
 
 /// A body up to this size needs no reservation, so small requests work while the pool is exhausted.
 pub(super) const OWN_BYTES: usize = 32 << 10;
 
-fn exhausted() -> Problem {
+pub(super) fn exhausted() -> Problem {
     let detail = "the buffers for clients are full; retry later, or raise --max-memory";
     Problem { reason: Some("buffers-full"), ..Problem::coded(UNAVAILABLE, detail) }
 }
@@ -116,19 +116,19 @@ fn discard_body(app: &App, request: Request<impl RequestBody>) {
     app.handle.0.runtime.spawn(async { timeout(REQUEST_TIMEOUT, discard).await });
 }
 
-/// Reads a large body into reserved memory. One that declares more than `limit` bytes is refused unread. One of unknown
+/// Reads a large body into reserved memory. One that declares more than its limit is refused unread. One of unknown
 /// size is cut off beyond that, which the endpoint then rejects.
 pub(super) async fn buffer_request<B: RequestBody>(
     app: &App,
     request: Request<B>,
-    limit: impl FnOnce(&str) -> usize,
 ) -> Result<(Request<Either<B, Full<Bytes>>>, Option<Reservation>), Problem> {
     let size = request.body().size_hint();
-    if request.method().is_safe() {
+    // That body is streamed, so the limits of size and time apply to each of its lines.
+    if request.method().is_safe() || request.uri().path() == STREAMED_PATH {
         return Ok((request.map(Either::Left), None));
     }
 
-    let limit = limit(request.uri().path());
+    let limit = app.body_limit(request.uri().path());
     if size.lower() > limit as u64 {
         discard_body(app, request);
         return Err(Problem::body_too_large(limit));

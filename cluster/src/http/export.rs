@@ -9,6 +9,8 @@ use axum::extract::{Query, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use futures_util::stream;
+use rumormill_core::Member;
+use rumormill_core::storage::Heap;
 use tokio::time::Instant;
 
 use super::buffers::Output;
@@ -17,9 +19,9 @@ use super::request::{Parameters, parameters};
 use super::response::UNBUFFERED;
 use super::{App, Reply, queue};
 use crate::handle::Access;
-use crate::keyspace::STEP_BYTES;
 pub use crate::keyspace::export::record::{Frame, HEADER_BYTES, Lengths, MEDIA_TYPE, Record};
 use crate::keyspace::export::{Chunk, Ticket, Time};
+use crate::keyspace::{Keyspace, STEP_BYTES};
 
 /// How often a step waits for memory. The waits together are shorter than the silence that `ctl` tolerates.
 const MEMORY_WAITS_MAX: usize = 6;
@@ -56,10 +58,12 @@ impl Export {
 
         let Self { started_at, started_unix_ms, .. } = *self;
         let ticket = self.ticket.clone();
-        let chunk = self.app.handle.read_step(move |member, keyspace, now| {
+        let step = move |member: &mut Member<Heap>, keyspace: &mut Keyspace, now| {
             let unix_ms = started_unix_ms.saturating_add(started_at.elapsed().as_millis() as u64);
             keyspace.changelog().exports.step(&ticket, member, Time { now, unix_ms })
-        });
+        };
+        // The records count only with the end, so only the last step has to be confirmed.
+        let chunk = self.app.handle.read_step(step, |chunk| chunk.as_ref().is_ok_and(|chunk| chunk.is_last));
         let chunk = chunk.await.map_err(|error| error.to_string())?.map_err(|abort| abort.to_string())?;
 
         self.output.set(chunk.records.len());

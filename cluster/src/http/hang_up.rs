@@ -1,4 +1,4 @@
-//! Notices that the client of an event stream has gone.
+//! Notices that a client has gone.
 //!
 //! The server answers clients that have closed their sending side, so hyper does not read while it responds. An event
 //! stream has no end, and would keep its place among the watchers until a second heartbeat fails.
@@ -8,7 +8,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use axum::http::Response;
 use axum::http::header::CONTENT_TYPE;
@@ -39,6 +39,14 @@ impl Input {
     pub(super) fn note_response<B>(&self, response: &Response<B>) {
         let is_event_stream = response.headers().get(CONTENT_TYPE).is_some_and(|media| media == "text/event-stream");
         self.is_sending_events.store(is_event_stream, Relaxed);
+    }
+
+    /// Whether the input has ended after the current request, whose body must have been read. It does not wait, so
+    /// hyper has to poll the stream again before it does.
+    pub(super) fn has_ended(&self) -> bool {
+        let mut reader = self.reader();
+        let peeked = Pin::new(&mut *reader).poll_fill_buf(&mut Context::from_waker(Waker::noop()));
+        matches!(peeked, Poll::Ready(Ok([]) | Err(_)))
     }
 
     /// Resolves when the input ends during an event stream. The start of such a stream wakes nobody, so this must be

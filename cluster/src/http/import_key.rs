@@ -23,12 +23,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::import::parse_lines;
 use super::problem::Problem;
-use super::request::{reject_parameters, reject_unsupported_headers};
+use super::request::reject_parameters;
 use super::{App, REQUEST_TIMEOUT, Reply, Request, RequestBody};
 use crate::memory::pool::{Direction, Reservation};
 use crate::replica::{DraftStep, Entries, Op, OpError, Restored, WriteResult};
-
-pub(super) const PATH: &str = "/import/key";
 
 /// How long a request waits for earlier ones. They run in turn, so that they do not count on the same free space.
 const QUEUE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -113,7 +111,7 @@ impl<B: RequestBody> Lines<'_, B> {
     }
 
     async fn next_op(&mut self, app: &App) -> Result<Option<Op>, String> {
-        let Some(line) = self.next(app.body_limit(PATH)).await? else { return Ok(None) };
+        let Some(line) = self.next(app.body_limit(super::STREAMED_PATH)).await? else { return Ok(None) };
         let mut ops = parse_lines(&line).map_err(|problem| problem.detail)?;
         let op = ops.pop().ok_or(MIXED)??;
         Ok(Some(op))
@@ -442,7 +440,6 @@ pub(super) async fn import_key(app: &App, request: Request<impl RequestBody>) ->
     if request.method() != Method::POST {
         return Err(Problem::method_not_allowed());
     }
-    reject_unsupported_headers(request.method(), request.headers())?;
     reject_parameters(request.uri())?;
 
     let mut lines = Lines { body: pin!(request.into_body()), unread: Bytes::new(), has_ended: false };

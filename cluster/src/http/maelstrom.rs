@@ -178,7 +178,7 @@ pub(super) async fn store(State(app): State<App>, Query(query): Parameters) -> R
     loop {
         // One entry more than the page needs shows whether there is another page.
         let wanted = if page.limit > 0 { offset + page.limit + 1 } else { 0 };
-        let step = app.handle.read_step(move |member, _, now| Step::read(member, now, position, wanted));
+        let step = app.handle.read_step(move |member, _, now| Step::read(member, now, position, wanted), |_| true);
         let Step { found, base, next, count } = step.await?;
 
         let has_restarted = position / SLOT_BASE != base / SLOT_BASE;

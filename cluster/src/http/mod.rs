@@ -1,7 +1,6 @@
 //! The HTTP API: routing, and the checks that apply to every request.
 //!
-//! [`serve_request`] is the entry point. It dispatches `/keys/KEY`, `/counters/NAME` and `/sets/...` itself, and all other
-//! paths through [`router`].
+//! [`serve_request`] is the entry point. With voters, it has requests for data [forwarded](forward) to the primary.
 
 pub(crate) mod access;
 mod buffers;
@@ -9,12 +8,14 @@ mod cluster;
 mod entries;
 pub(crate) mod export;
 mod figures;
+pub(crate) mod forward;
 mod hang_up;
 mod history;
 mod import;
 mod import_key;
 pub(crate) mod in_force;
 mod keys;
+pub(crate) mod lines;
 mod list;
 mod maelstrom;
 mod named;
@@ -24,6 +25,7 @@ mod problem;
 mod queue;
 mod request;
 mod response;
+mod route;
 mod scan;
 pub(crate) mod server;
 mod slots;
@@ -59,6 +61,8 @@ use request::{reject_parameters, reject_unsupported_headers};
 
 /// The time limit for a request, including its body. It does not apply to watches.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The endpoint whose body can be larger than the memory.
+const STREAMED_PATH: &str = "/import/key";
 
 #[derive(Debug)]
 pub struct HttpConfig {
@@ -82,20 +86,22 @@ impl Default for HttpConfig {
 
 /// The state that all handlers share. Clones are cheap.
 #[derive(Clone, Debug)]
-pub struct App(Arc<AppState>);
+pub struct App {
+    handle: Handle,
+    state: Arc<AppState>,
+}
 
 impl Deref for App {
     type Target = AppState;
 
     fn deref(&self) -> &AppState {
-        &self.0
+        &self.state
     }
 }
 
 /// See [`App`].
 #[derive(Debug)]
 pub struct AppState {
-    handle: Handle,
     config: HttpConfig,
     history: tokio::sync::watch::Receiver<History>,
     watch_permits: Arc<Semaphore>,
@@ -111,15 +117,19 @@ impl App {
         let (samples, history) = tokio::sync::watch::channel(History::default());
         handle.0.runtime.spawn(history::record(Arc::clone(handle.counts()), samples));
 
-        Self(Arc::new(AppState {
-            handle,
+        let state = Arc::new(AppState {
             config,
             history,
             watch_permits: Arc::new(Semaphore::new(open_files::http_connections_max() / 2)),
             scans: usage::Scans::default(),
             import_turn: Arc::default(),
             process_id: new_secret()[..8].into(),
-        }))
+        });
+        Self { handle, state }
+    }
+
+    fn as_primary(&self) -> Self {
+        Self { handle: self.handle.as_primary(), state: Arc::clone(&self.state) }
     }
 
     fn buffer_bytes(&self) -> usize {
@@ -157,7 +167,7 @@ pub(crate) trait RequestBody:
 impl<B: http_body::Body<Data = axum::body::Bytes, Error: Into<axum::BoxError>> + Send + 'static> RequestBody for B {}
 
 /// All endpoints except those of single keys, counters and sets.
-pub(crate) fn router(app: App) -> Router {
+fn router(app: App) -> Router {
     let limit = DefaultBodyLimit::max(app.config.body_bytes);
     let import_limit = DefaultBodyLimit::max(app.body_limit("/import"));
     // A parameter that is ignored can be a mistake that matters, such as a TTL or a number of members.
@@ -200,12 +210,34 @@ pub(crate) fn router(app: App) -> Router {
         .with_state(app)
 }
 
-/// Checks the origin and the token of a request, and dispatches it.
+/// The handlers, with the state that they run on.
+#[derive(Clone)]
+struct Endpoints {
+    app: App,
+    router: TowerToHyperService<Router>,
+}
+
+/// All that [`serve_request`] needs. Clones are cheap.
+#[derive(Clone)]
+pub(crate) struct Api {
+    local: Endpoints,
+    primary: Endpoints,
+}
+
+impl Api {
+    pub(crate) fn new(app: &App) -> Self {
+        Self { local: Endpoints::new(app.clone()), primary: Endpoints::new(app.as_primary()) }
+    }
+}
+
+/// Checks the origin and the token of a request, and answers it. `has_left` returns whether the client's input has
+/// ended.
 pub(crate) async fn serve_request(
-    app: &App,
-    rest: &TowerToHyperService<Router>,
+    api: &Api,
     request: Request<impl RequestBody>,
+    has_left: impl Fn() -> bool,
 ) -> Response<Body> {
+    let app = &api.local.app;
     if let Err(problem) = check_origin(request.headers(), request.uri(), app.config.is_local, &app.config.host_names) {
         app.handle.counts().one(Count::HttpForeign);
         return problem.into_response();
@@ -221,16 +253,7 @@ pub(crate) async fn serve_request(
         }
     }
 
-    let response = if request.uri().path() == import_key::PATH {
-        // This body is streamed, so the limits of size and time apply to each of its lines.
-        Box::pin(import_key::import_key(app, request)).await.unwrap_or_else(IntoResponse::into_response)
-    } else {
-        match buffers::buffer_request(app, request, |path| app.body_limit(path)).await {
-            Ok((request, _reservation)) => dispatch(app, rest, request).await,
-            Err(problem) => problem.into_response(),
-        }
-    };
-
+    let response = answer(api, request, has_left).await.unwrap_or_else(IntoResponse::into_response);
     app.handle.counts().one(match response.status().as_u16() {
         400..500 => Count::HttpClientError,
         500.. => Count::HttpServerError,
@@ -239,22 +262,45 @@ pub(crate) async fn serve_request(
     buffers::hold_response(app, response).await
 }
 
-async fn dispatch(app: &App, rest: &TowerToHyperService<Router>, request: Request<impl RequestBody>) -> Response<Body> {
-    // Single keys, counters and sets are the hot path. They bypass the router, which would double their cost.
-    let path = request.uri().path();
-    if let Err(problem) = reject_unsupported_headers(request.method(), request.headers()) {
-        problem.into_response()
-    } else if path.starts_with(keys::PREFIX) {
-        keys::key(app, request).await.unwrap_or_else(IntoResponse::into_response)
-    } else if path.starts_with(named::COUNTER_PREFIX) {
-        named::counter(app, request).await.unwrap_or_else(IntoResponse::into_response)
-    } else if path.starts_with(named::SET_PREFIX) {
-        named::set(app, request).await.unwrap_or_else(IntoResponse::into_response)
-    } else {
-        let Ok(Ok(response)) = timeout(REQUEST_TIMEOUT, rest.call(request)).await else {
-            return Problem::new(StatusCode::REQUEST_TIMEOUT, "the request timed out").into_response();
+async fn answer(api: &Api, mut request: Request<impl RequestBody>, has_left: impl Fn() -> bool) -> Reply {
+    let app = &api.local.app;
+    let is_stale = forward::take_stale(&mut request)?;
+    if !is_stale && app.handle.needs_primary() && forward::is_for_data(&request) {
+        return Box::pin(forward::run(api, request, has_left)).await;
+    }
+
+    let staleness = if is_stale { forward::staleness(app) } else { None };
+    let (request, _reservation) = buffers::buffer_request(app, request).await?;
+    let mut response = api.local.dispatch(request).await;
+    response.headers_mut().extend(staleness);
+    Ok(response)
+}
+
+impl Endpoints {
+    fn new(app: App) -> Self {
+        Self { router: TowerToHyperService::new(router(app.clone())), app }
+    }
+
+    async fn dispatch(&self, request: Request<impl RequestBody>) -> Response<Body> {
+        let app = &self.app;
+        // Single keys, counters and sets are the hot path. They bypass the router, which would double their cost.
+        let path = request.uri().path();
+        let reply = if let Err(problem) = reject_unsupported_headers(request.method(), request.headers()) {
+            Err(problem)
+        } else if path.starts_with(keys::PREFIX) {
+            keys::key(app, request).await
+        } else if path.starts_with(named::COUNTER_PREFIX) {
+            named::counter(app, request).await
+        } else if path.starts_with(named::SET_PREFIX) {
+            named::set(app, request).await
+        } else if path == STREAMED_PATH {
+            Box::pin(import_key::import_key(app, request)).await
+        } else if let Ok(Ok(response)) = timeout(REQUEST_TIMEOUT, self.router.call(request)).await {
+            Ok(problem::from_rejection(response).await)
+        } else {
+            Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "the request timed out"))
         };
-        problem::from_rejection(response).await
+        reply.unwrap_or_else(IntoResponse::into_response)
     }
 }
 

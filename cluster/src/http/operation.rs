@@ -1,7 +1,6 @@
 //! Operational endpoints: health, metrics, options, the event stream, and the line protocol.
 
 use std::collections::HashMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,7 +102,11 @@ pub(super) async fn ready(State(app): State<App>, Query(query): Parameters) -> R
     let (Ok(detail) | Err(detail)) = verdict;
     let name = app.handle.name();
     let caught_up = app.handle.has_caught_up();
-    let body = json!({"name": name, "status": status, "detail": detail, "caught_up": caught_up, "stale": stale});
+    let stale = stale || app.handle.status().replica().lacks_majority;
+    let mut body = json!({"name": name, "status": status, "detail": detail, "caught_up": caught_up, "stale": stale});
+    if app.handle.needs_primary() {
+        body["stale_ms"] = json!(app.handle.status().staleness().map(|age| age.as_millis() as u64));
+    }
     Ok(with_probe_status(json(&body), is_ok))
 }
 
@@ -129,7 +132,7 @@ pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Byte
         tokens.borrow().require_admin(&headers)?;
     }
 
-    let mut pending = pin!(app.handle.lines(stream::iter(lines)));
+    let mut pending = super::lines::execute(&app.handle, stream::iter(lines));
     let mut replies = Vec::new();
     let mut output = Output::new(&app);
     let mut may_wait = true;

@@ -13,6 +13,9 @@ use crate::replica::OpError;
 /// The size limit for the text of one of axum's rejections.
 const DETAIL_BYTES: usize = 4 << 10;
 
+/// Between nodes, this status means that the receiver is not the primary, and has changed nothing. No client gets it.
+pub(super) const NOT_PRIMARY: StatusCode = StatusCode::MISDIRECTED_REQUEST;
+
 // Error codes of the line protocol.
 const NOT_SUPPORTED: u64 = 10;
 pub(super) const UNAVAILABLE: u64 = 11;
@@ -92,6 +95,9 @@ impl Problem {
 impl From<OpError> for Problem {
     fn from(error: OpError) -> Self {
         let Some(code) = error.code() else { return Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()) };
+        if error == OpError::NotPrimary {
+            return Self::new(NOT_PRIMARY, error.to_string());
+        }
         let reason = match error {
             OpError::Type(TypeError::WrongType, _) => Some("wrong-type"),
             OpError::Type(TypeError::Overflow, _) => Some("overflow"),

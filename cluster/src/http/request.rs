@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use axum::body::Bytes;
 use axum::extract::Query;
 use axum::http::header::{CONTENT_RANGE, HeaderMap, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use axum::http::{Method, StatusCode, Uri};
@@ -150,12 +151,15 @@ pub(super) fn reject_parameters(uri: &Uri) -> Result<(), Problem> {
 }
 
 pub(super) async fn body_bytes(app: &App, request: Request<impl RequestBody>) -> Result<Vec<u8>, Problem> {
-    let limit = app.config.body_bytes;
+    body_bytes_up_to(app.config.body_bytes, request).await.map(Vec::from)
+}
+
+pub(super) async fn body_bytes_up_to(limit: usize, request: Request<impl RequestBody>) -> Result<Bytes, Problem> {
     let body = timeout(REQUEST_TIMEOUT, Limited::new(request.into_body(), limit).collect()).await;
     let body = body.map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"))?;
     let body = body.map_err(|error| match error.is::<LengthLimitError>() {
         true => Problem::body_too_large(limit),
         false => Problem::bad(format!("the request body is incomplete or malformed: {error}")),
     })?;
-    Ok(body.to_bytes().into())
+    Ok(body.to_bytes())
 }

@@ -161,7 +161,9 @@ impl Scan {
             let entries = scan.step(from, limit, window_bytes, member, keyspace, now);
             (entries, scan)
         };
-        let (entries, advanced) = app.handle.read_step(step).await?;
+        // The steps before the count only prepare the list.
+        let shows_data = |(_, scan): &(_, Self)| scan.count.is_some() || scan.next.is_none();
+        let (entries, advanced) = app.handle.read_step(step, shows_data).await?;
         *self = advanced;
         Ok(Some(entries.into_iter().map(|entry| entry.to_string()).collect()))
     }

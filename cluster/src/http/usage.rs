@@ -38,7 +38,8 @@ pub(super) struct Scans {
 async fn scan(handle: &Handle, below: &str, limit: usize) -> Result<Usage, OpError> {
     let mut scan = UsageScan::new(below);
     loop {
-        let (is_complete, advanced) = handle.read_step(move |member, _, now| (scan.step(member, now), scan)).await?;
+        let (is_complete, advanced) =
+            handle.read_step(move |member, _, now| (scan.step(member, now), scan), |_| false).await?;
         if is_complete {
             return Ok(advanced.finish(limit));
         }

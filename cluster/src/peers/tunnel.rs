@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -11,7 +12,9 @@ use super::PeerManager;
 use super::handshake::{exchange, is_authentic};
 use crate::identity::Identity;
 use crate::protocol::{Hello, encode};
+use crate::status::PrimaryRole;
 use crate::task;
+use crate::transport::stream::REQUEST_STREAM;
 use crate::transport::{CloseReason, Connection, Disconnect, Stream, Transport};
 
 /// Requests for streams that wait for one tunnel. Further requests fail.
@@ -69,6 +72,14 @@ async fn while_authentic<C: Connection>(
     tokio::select! {
         result = work => tracing::debug!("the tunnel to {peer} has closed: {result:?}"),
         true = revoked => {}
+    }
+}
+
+/// Passes a new stream to the front end that its first word names, or else closes it.
+async fn pass_on(mut stream: Stream, role: Arc<PrimaryRole>) -> Option<()> {
+    match stream.read_u16().await.ok()? {
+        REQUEST_STREAM => role.requests.get()?.send(stream).await.ok(),
+        word => role.clients.get()?.send((word, stream)).await.ok(),
     }
 }
 
@@ -130,7 +141,10 @@ impl<T: Transport> PeerManager<T> {
         if self.connections.get(peer).is_none_or(|established| established.hello.entry.born != born) {
             return connection.close(CloseReason::Stranger);
         }
-        let Some(streams) = self.streams.clone() else { return connection.close(CloseReason::Stopping) };
+        let role = Arc::clone(&self.wiring.status.role);
+        if role.clients.get().is_none() && role.requests.get().is_none() {
+            return connection.close(CloseReason::Stopping);
+        }
 
         let reply = encode(&self.tunnel_hello(peer));
         let connection = Arc::new(connection);
@@ -140,7 +154,8 @@ impl<T: Transport> PeerManager<T> {
             connection.send_reliable(reply.into()).await?;
             loop {
                 let stream = connection.accept_stream().await?;
-                let Ok(()) = streams.send(stream).await else { return Ok(()) };
+                // The tunnel limits the number of streams, and so of these tasks, which end with it.
+                task::spawn(pass_on(stream, Arc::clone(&role)));
             }
         };
 

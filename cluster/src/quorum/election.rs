@@ -114,6 +114,7 @@ impl Election {
             is_seeking_cluster: known.is_seeking_cluster,
             awaits_second_member: known.awaits_second_member,
             silent_seeds: known.silent_seeds,
+            serves_requests: status.role.requests.get().is_some(),
         }
     }
 

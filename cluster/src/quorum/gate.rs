@@ -1,11 +1,15 @@
 //! Gives the voter's gate its clock, and the replies that it holds.
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now};
-use rumormill_quorum::{Pass, Recipient, Refusal, WriteKind};
+use rumormill_core::{Instant, Member, Now};
+use rumormill_quorum::{Pass, Refusal, WriteKind};
 use tokio::sync::oneshot;
 
 use super::Quorum;
+
+/// Comes with a request that has to run on the primary. Its result may be used once this has been sent, and not if it
+/// was dropped.
+pub(crate) type Confirmed = oneshot::Sender<()>;
 
 /// Sends a reply. If it is dropped instead, the write counts as unanswered.
 pub(crate) struct Release(Box<dyn FnOnce() + Send>);
@@ -30,7 +34,7 @@ impl Quorum {
         }
     }
 
-    /// Call it before each Redis command that may write.
+    /// Call it before each command that may write.
     pub(crate) fn admit_command(
         &mut self,
         kind: WriteKind,
@@ -41,20 +45,32 @@ impl Quorum {
     }
 
     /// Ends a batch. If its replies have to wait, the result resolves when they may be sent, and fails if they may not.
-    /// A batch without replies has no `recipient`.
     pub(crate) fn end_batch(
         &mut self,
-        recipient: Option<Recipient>,
+        has_replies: bool,
         member: &Member<Heap>,
+        started: Instant,
     ) -> Option<oneshot::Receiver<()>> {
         let mut confirmation = None;
-        self.voter.end_batch(recipient, member, || {
+        self.voter.end_batch(has_replies, member, started, || {
             let (sender, receiver) = oneshot::channel();
             confirmation = Some(receiver);
             // The connection may close meanwhile.
             Release::from(move || _ = sender.send(()))
         });
         confirmation
+    }
+
+    /// Like [`Quorum::end_batch`], for a single request that has brought its own channel.
+    pub(crate) fn end_request(&mut self, confirmed: Confirmed, member: &Member<Heap>, started: Instant) {
+        // The client may have gone.
+        let confirm = |confirmed: Option<Confirmed>| _ = confirmed.map(|confirmed| confirmed.send(()));
+        let mut unheld = Some(confirmed);
+        self.voter.end_batch(true, member, started, || {
+            let held = unheld.take();
+            Release::from(move || confirm(held))
+        });
+        confirm(unheld);
     }
 
     /// Whether [`Quorum::admit_command`] can refuse or hold anything.

@@ -1,14 +1,17 @@
-//! Where the writes of all front ends meet the gate of `rumormill-quorum`, which decides whether a write may run and
-//! when its reply may leave.
+//! Where the requests of all front ends meet the gate of `rumormill-quorum`, which decides whether one may run and when
+//! its reply may leave.
 //!
-//! The replica task takes both steps itself, in `writes.rs`, `lines.rs` and `jobs.rs`. Only a job knows which of its
-//! commands write, so it calls [`JobContext::admit`] for those.
+//! The replica task takes both steps itself: here, and in `writes.rs`, `lines.rs` and `jobs.rs`. Only a job knows what its
+//! commands do, so it calls [`JobContext::admit`] or [`JobContext::note_read`] for each.
 
-use rumormill_quorum::{Refusal, WriteKind};
+use rumormill_core::Now;
+use rumormill_quorum::{NoMajority, Pass, Refusal, WriteKind};
 use tokio::sync::watch;
 
-use super::command::{JobContext, Op};
+use super::Replica;
+use super::command::{JobContext, Op, OpError, Read};
 use super::edit::Edit;
+use crate::quorum::Confirmed;
 
 /// A write in the terms of its front end.
 #[derive(Clone, Copy)]
@@ -42,7 +45,83 @@ impl Write<'_> {
     }
 }
 
+/// Why a write does not run.
+pub(super) enum Denial {
+    /// It has to be tried again soon, before any later write.
+    Postponed,
+    Refused(OpError),
+}
+
+impl Replica {
+    /// Call it before a write. One that comes with `confirmed` runs as a command of the primary, and then needs
+    /// [`Replica::end_request`]. Any other one gets a pass.
+    pub(super) fn admit_write(
+        &mut self,
+        kind: WriteKind,
+        confirmed: Option<&Confirmed>,
+        now: Now,
+    ) -> Result<Option<Pass>, Denial> {
+        let Some(confirmed) = confirmed else {
+            let pass = self.quorum.voter.admit(kind, now.at);
+            return pass.map(Some).map_err(|NoMajority| Denial::Refused(OpError::NoMajority));
+        };
+        // The client has been told that the request has timed out, and may have made newer writes since.
+        if confirmed.is_closed() {
+            return Err(Denial::Refused(OpError::Unanswered));
+        }
+
+        let member = self.node.member_mut().ok_or(Denial::Refused(OpError::Stopping))?;
+        match self.quorum.admit_command(kind, member, now) {
+            Ok(()) => Ok(None),
+            Err(Refusal::Later) => Err(Denial::Postponed),
+            Err(Refusal::Deposed | Refusal::NoMajority) => Err(Denial::Refused(OpError::NotPrimary)),
+            Err(Refusal::Full | Refusal::DisksFull) => Err(Denial::Refused(OpError::VotersFull)),
+        }
+    }
+
+    /// Call it before a read, and [`Replica::end_request`] afterwards.
+    pub(super) fn admit_read(&self, confirmed: Option<&Confirmed>, now: Now) -> Result<(), OpError> {
+        if confirmed.is_some() && self.quorum.voter.admit_batch(now.at).is_err() {
+            return Err(OpError::NotPrimary);
+        }
+        // The request may have been queued before a discard.
+        if self.keyspace.is_suspended() { Err(OpError::Refetching) } else { Ok(()) }
+    }
+
+    /// Sends `confirmed` once the result of a request that has run may be used. It may have read any key.
+    pub(super) fn end_request(&mut self, confirmed: Option<Confirmed>, now: Now) {
+        if let Some((confirmed, member)) = confirmed.zip(self.node.member()) {
+            self.quorum.voter.note_read(None::<std::iter::Empty<_>>, member);
+            self.quorum.end_request(confirmed, member, now.at);
+        }
+    }
+
+    pub(super) fn read(&mut self, read: Read, confirmed: Option<Confirmed>, now: Now) {
+        let admitted = self.admit_read(confirmed.as_ref(), now);
+        let Some(member) = self.node.member_mut() else { return };
+        let shows_data = read(admitted.map(|()| (member, &mut self.keyspace, now)));
+        if shows_data {
+            self.end_request(confirmed, now);
+        } else if let Some(confirmed) = confirmed {
+            // The client may have gone.
+            let _ = confirmed.send(());
+        }
+    }
+}
+
 impl JobContext<'_> {
+    /// Call it for each Redis command that only reads data. Without `keys`, it may read any.
+    #[inline]
+    pub fn note_read<'k>(&mut self, keys: Option<impl Iterator<Item = &'k [u8]>>) {
+        self.quorum.voter.note_read(keys, self.member);
+    }
+
+    /// Reports that the changes after `before` concern only these keys, so that reads of others need not wait for them.
+    #[inline]
+    pub fn note_written<'k>(&mut self, before: u64, keys: impl Iterator<Item = &'k [u8]>) {
+        self.quorum.voter.note_written(before, keys, self.member);
+    }
+
     /// Call it before each Redis command that may write. The job's replies then wait for a majority, if there are
     /// voters.
     ///

@@ -1,19 +1,26 @@
 //! The state of the election of the Redis primary.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rumormill_quorum::Primary;
 use rumormill_quorum::ballot::{Ballot, PrimaryMode};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::Status;
+use crate::transport::Stream;
 
-/// A node refuses Redis clients once it has been without a primary for this long. Until then, they wait.
+/// A node refuses clients once it has been without a primary for this long. Until then, they wait.
 pub const VACANCY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leave waits for its approval. This covers a change of the voters after another node's leave.
 const LEAVE_APPROVAL_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A longer gap between two steps of the replica task is a pause of the process.
+const PAUSE_US: u64 = 750_000;
+/// How long the connections may take to read the input that has arrived during a pause.
+const RESUME_US: u64 = 250_000;
 
 /// What the election publishes.
 #[derive(Clone, Debug)]
@@ -79,9 +86,34 @@ pub struct PrimaryRole {
     pub forwarded: watch::Sender<()>,
     /// Each request to leave holds a receiver, to which the election sends its verdicts. `None` starts a new check.
     pub(crate) leave: watch::Sender<Option<Result<(), String>>>,
+    /// The queues for the streams that other members open. That of a Redis client comes with its first word.
+    pub(crate) clients: OnceLock<mpsc::Sender<(u16, Stream)>>,
+    pub(crate) requests: OnceLock<mpsc::Sender<Stream>>,
+    /// In microseconds on the core's clock, or 0. See [`Status::staleness`].
+    current_at: AtomicU64,
+    /// On the same clock: when the replica task has last run, and when it has last done so after a pause.
+    ran_at: AtomicU64,
+    resumed_at: AtomicU64,
 }
 
 impl PrimaryRole {
+    pub(crate) fn new(mode: PrimaryMode) -> Self {
+        Self { mode, ..Self::default() }
+    }
+
+    pub(crate) fn set_current_at(&self, at: Option<rumormill_core::Instant>) {
+        self.current_at.store(at.map_or(0, rumormill_core::Instant::as_micros), Relaxed);
+    }
+
+    /// The replica task calls this at least twice a second.
+    pub(crate) fn note_running(&self, now: rumormill_core::Instant) {
+        let now_us = now.as_micros();
+        let ran_at = self.ran_at.swap(now_us, Relaxed);
+        if ran_at > 0 && now_us.saturating_sub(ran_at) >= PAUSE_US {
+            self.resumed_at.store(now_us, Relaxed);
+        }
+    }
+
     /// Whether this node's Redis clients are served by the primary.
     pub fn is_on(&self) -> bool {
         self.mode != PrimaryMode::Off
@@ -89,6 +121,21 @@ impl PrimaryRole {
 }
 
 impl Status {
+    /// With voters: the replica has every write that was acknowledged this long ago, give or take the delay of one
+    /// message. `None` if it has never been known to be current.
+    pub fn staleness(&self) -> Option<Duration> {
+        let at_us = Some(self.role.current_at.load(Relaxed)).filter(|us| *us > 0)?;
+        Some(Duration::from_micros(self.clock.monotonic().as_micros().saturating_sub(at_us)))
+    }
+
+    /// Whether the process has just continued after a pause, so that unread input may be old.
+    pub fn has_just_resumed(&self) -> bool {
+        let now_us = self.clock.monotonic().as_micros();
+        let [ran_at, resumed_at] = [&self.role.ran_at, &self.role.resumed_at].map(|at| at.load(Relaxed));
+        // The replica task need not be the first to run.
+        now_us.saturating_sub(ran_at) >= PAUSE_US || (resumed_at > 0 && now_us < resumed_at + RESUME_US)
+    }
+
     /// Waits until this node can leave the cluster without stopping Redis writes, for at most `limit` or 4 s.
     ///
     /// # Errors

@@ -87,7 +87,7 @@ impl Node {
         body["msg_id"] = 1.into();
         let line = json!({"src": "c1", "dest": self.handle.name(), "body": body}).to_string();
 
-        let reply = self.handle.lines(stream::iter([line])).concat().await;
+        let reply = self.handle.clone().lines(stream::iter([line])).concat().await;
         serde_json::from_slice::<Value>(&reply).unwrap()["body"].take()
     }
 

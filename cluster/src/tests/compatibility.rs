@@ -148,8 +148,7 @@ async fn an_old_member_that_returns_does_not_stop_a_running_cluster() {
 async fn probes_and_tunnels_need_no_version() {
     let cluster = Cluster::default();
     let one = cluster.start("n1", &[]);
-    let (streams, _accepted) = tokio::sync::mpsc::channel(1);
-    one.handle.0.peer_commands.send(crate::peers::PeerCommand::AcceptStreams(streams)).await.unwrap();
+    let _clients = one.handle.accept_clients();
     let guest = Guest::new(&cluster, key("n2"));
     let hello = Hello { version: None, ..decode(&Guest::hello("n2")).unwrap() };
 

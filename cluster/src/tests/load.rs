@@ -173,7 +173,7 @@ fn request_lines(bodies: &[Json]) -> impl Stream<Item = String> + use<> {
 /// One field of the reply to each request of a pipeline.
 async fn replies(handle: &Handle, field: &str, bodies: &[Json]) -> Vec<Json> {
     let field = |line: Vec<u8>| serde_json::from_slice::<Json>(&line).unwrap()["body"][field].take();
-    handle.lines(request_lines(bodies)).map(field).collect().await
+    handle.clone().lines(request_lines(bodies)).map(field).collect().await
 }
 
 #[tokio::test(start_paused = true)]

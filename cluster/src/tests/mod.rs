@@ -350,7 +350,7 @@ async fn clients_may_share_an_id_and_init_is_rejected() {
     let one = cluster.start("n1", &[]);
     let handle = &one.handle;
     let line = |body: Value| json!({"src": "c1", "dest": "n1", "body": body}).to_string().into_bytes();
-    let ask = async |line: &[u8]| handle.lines(stream::iter([line])).collect::<Vec<_>>().await.pop();
+    let ask = async |line: &[u8]| handle.clone().lines(stream::iter([line])).collect::<Vec<_>>().await.pop();
 
     // All of these concurrent requests have the same `src` and `msg_id`.
     let echo = |at: usize| line(json!({"type": "echo", "msg_id": 1, "echo": at}));

@@ -466,7 +466,9 @@ impl QuicConnection {
     }
 
     fn join_halves(&self, send: quinn::SendStream, receive: RecvStream) -> Stream {
-        let writer = self.write_queue.get_or_init(WriteQueue::start).writer(send);
+        let is_own = send.id().initiator() == self.connection.side();
+        let mut writer = self.write_queue.get_or_init(WriteQueue::start).writer(send);
+        writer.resets = is_own;
         Box::new(tokio::io::join(receive, writer))
     }
 

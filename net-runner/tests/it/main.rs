@@ -16,6 +16,7 @@ mod large_values;
 mod memory;
 mod migration;
 mod named;
+mod one_server;
 mod operations;
 mod proxies;
 mod redis_clients;

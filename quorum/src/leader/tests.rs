@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rumormill_core::storage::Heap;
 use rumormill_core::{Change, Config, Instant, Node, Now, Value};
 
-use super::{Leader, OwnLine, Recipient, Waiter};
+use super::{Effect, Leader, OwnLine, Waiter};
 use crate::ballot::{ConfirmedRound, VoterSet, Voters};
 use crate::random::Random;
 use crate::record::Record;
@@ -125,7 +125,7 @@ impl Claimant {
         let member = self.node.member_mut().unwrap();
         member.update(self.now, Change::Write { key: Value::Int(1), value: Value::Int(1) }).unwrap();
 
-        let waiter = Waiter { change: member.ticket(), only_deletes: false, recipient: Recipient::Client, reply: () };
+        let waiter = Waiter { change: member.ticket(), effect: Effect::Writes, reply: () };
         self.leader.unsent.push_back(waiter);
     }
 

@@ -5,13 +5,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now, ServiceApi as _};
+use rumormill_core::{Instant, Member, Now, ServiceApi as _};
 use rumormill_sim::Micros;
 
 use super::directory::Directory;
 use super::history::{History, Outcome, Registers, Write, WriteId, assignments, has_marker, registers};
 use super::network::Frontiers;
-use super::setup::{MS, NAMES, SEATS, Seat, seat_of};
+use super::setup::{Clock, MS, NAMES, SEATS, Seat, seat_of};
 use crate::ballot::{ConfirmedRound, VoterSet, Voters};
 use crate::leader::Leader;
 use crate::rule::Rule;
@@ -87,6 +87,8 @@ struct Previous {
     confirmed: Option<ConfirmedRound>,
     /// The term in which it has taken over, and its voters.
     led: Option<(LineId, Arc<Voters>)>,
+    /// The term that it leads, and the true time at which its lease ends.
+    lease: Option<(LineId, Micros)>,
 }
 
 /// A term of which a quorum stores a round.
@@ -178,6 +180,35 @@ impl Assertions {
         {
             require!(Swap, false, "it drops its copy of command {id} for a line that no quorum stores");
         }
+        Ok(())
+    }
+
+    /// Call it after [`Voter::advance`].
+    pub(super) fn check_lease(&mut self, subject: Subject<'_>, clock: Clock, now_us: Micros) -> Checked {
+        let lease_of = |leader: &Leader<WriteId>| {
+            Some((leader.line.as_ref()?.id, clock.true_time(Instant::from_micros(leader.leased_until))))
+        };
+        let lease = subject.voter.role.leader().and_then(lease_of);
+        self.previous[subject.seat].lease = lease;
+
+        let Some((own, _)) = lease else { return Ok(()) };
+        for (other, end_us) in self.previous.iter().filter_map(|previous| previous.lease) {
+            let overlaps = precedes(other, own) && now_us < end_us;
+            require!(Promise, !overlaps, "term {} starts during the lease of term {}", own.term, other.term);
+        }
+        Ok(())
+    }
+
+    /// Call it when a read is answered without a round. `shown` is the latest command whose effect it shows.
+    pub(super) fn check_read(&self, subject: Subject<'_>, history: &History, shown: Option<WriteId>) -> Checked {
+        let own = subject.line();
+        let has_successor = self.terms.iter().any(|later| own.is_some_and(|own| precedes(own, later.id)));
+        require!(ReadIndex, !has_successor, "it answers a read although a successor serves");
+
+        let Some(id) = shown.filter(|id| history.writes[*id].term == own) else { return Ok(()) };
+        let is_stored = self.has_second_copy(history, id) || !subject.voter.holds_replies();
+        let is_safe = is_stored || history.writes[id].is_acknowledged();
+        require!(ReadIndex, is_safe, "it shows command {id}, which no other node stores");
         Ok(())
     }
 
@@ -372,7 +403,7 @@ impl Assertions {
         Ok(())
     }
 
-    /// Call it when a command has run. `resumed_ago_us` is the time since a pause that has outlasted the lease.
+    /// Call it when a command has run. `resumed_ago_us` is the time since a long pause.
     pub(super) fn check_command(
         &mut self,
         subject: Subject<'_>,
@@ -386,7 +417,7 @@ impl Assertions {
         }
 
         require!(
-            Lease,
+            Suspension,
             resumed_ago_us.is_none_or(|us| us >= 900 * MS),
             "it runs command {id} right after a long pause"
         );

@@ -2,7 +2,7 @@
 //!
 //! Each write adds a key of its own, its *marker*, which shows whether it has taken effect. A command at a primary is a
 //! transaction that also overwrites two registers, and some read all keys first. If such a command is acknowledged, its
-//! read is *confirmed*.
+//! read is *confirmed*. So is an answered read that writes nothing, either of all keys or of one register.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +14,11 @@ use super::setup::{NAMES, Seat};
 use crate::stamp::LineId;
 
 /// Only the last one is ever deleted.
-const REGISTERS: [&[u8]; 4] = [b"r0", b"r1", b"r2", b"r3"];
+pub(super) const REGISTERS: [&[u8]; 4] = [b"r0", b"r1", b"r2", b"r3"];
 /// A few markers fill a small message.
 const MARKER_VALUE: [u8; 200] = [b'x'; 200];
 
-/// The number of a write. Writes are numbered in the order in which they run.
+/// The number of a write or of a read. They are numbered in the order in which they run.
 pub(super) type WriteId = usize;
 /// Each register has the number of the latest command that has set it.
 pub(super) type Registers = [Option<WriteId>; REGISTERS.len()];
@@ -33,6 +33,15 @@ pub(super) enum Outcome {
     Acknowledged { before: WriteId },
     /// Its node has answered without voters or as the only one, so the write lasts only as long as that node's storage.
     AcknowledgedAlone,
+    /// It only reads.
+    Read { is_answered: bool },
+}
+
+/// What a read has seen.
+#[derive(Debug)]
+enum Seen {
+    All(State),
+    Register { register: usize, value: Option<WriteId> },
 }
 
 #[derive(Debug)]
@@ -47,7 +56,7 @@ pub(super) struct Write {
     /// It has met the cause of [`Limit::SplitTail`].
     pub(super) is_split: bool,
     /// What it has read, if it has.
-    read: Option<State>,
+    read: Option<Seen>,
 }
 
 impl Write {
@@ -110,7 +119,7 @@ impl History {
     ) -> Result<WriteId, OperationError> {
         let id = self.writes.len();
         let (read, receipt) = member.transact(now, |transaction| {
-            let read = reads.then(|| self.read_state(&transaction.view()));
+            let read = reads.then(|| Seen::All(self.read_state(&transaction.view())));
             transaction.set(&Key::new(0, id.to_string().as_bytes()), &MARKER_VALUE, None);
             for (register, value) in assignments(id).into_iter().filter(|_| term.is_some()) {
                 let key = Key::new(0, REGISTERS[register]);
@@ -134,6 +143,35 @@ impl History {
         Ok(id)
     }
 
+    /// Reads one register, or else all keys. Also returns the latest command whose effect the read shows.
+    pub(super) fn read(
+        &mut self,
+        seat: Seat,
+        register: Option<usize>,
+        member: &mut Member<Heap>,
+        now: Now,
+    ) -> Result<(WriteId, Option<WriteId>), OperationError> {
+        let (seen, receipt) = member.transact(now, |transaction| match register {
+            Some(register) => Seen::Register { register, value: registers(&transaction.view())[register] },
+            None => Seen::All(self.read_state(&transaction.view())),
+        });
+        let shown = match &seen {
+            Seen::All(state) => state.registers.into_iter().max().flatten(),
+            Seen::Register { value, .. } => *value,
+        };
+
+        self.writes.push(Write {
+            seat,
+            term: None,
+            receipt: receipt?,
+            outcome: Outcome::Read { is_answered: false },
+            is_carried: false,
+            is_split: false,
+            read: Some(seen),
+        });
+        Ok((self.writes.len() - 1, shown))
+    }
+
     /// The commands, each with its term.
     pub(super) fn commands(&self) -> impl Iterator<Item = (WriteId, &Write, LineId)> {
         self.writes.iter().enumerate().filter_map(|(id, write)| Some((id, write, write.term?)))
@@ -151,12 +189,23 @@ impl History {
     /// Checks that the confirmed reads and the final state are states of one server that has run the commands in order,
     /// and has skipped only unanswered ones. Returns the limit that has excused a wrong state, if any.
     pub(super) fn check(&self, end: &State) -> Result<Option<Limit>, String> {
-        let confirmed = self.writes.iter().enumerate().filter(|(_, write)| write.is_acknowledged());
-        let reads = confirmed.filter_map(|(id, write)| Some((id, write.read.as_ref()?)));
+        let is_confirmed =
+            |write: &Write| write.is_acknowledged() || write.outcome == Outcome::Read { is_answered: true };
+        let mut reads = Vec::new();
+        let mut register_limit = None;
+        for (reader, write) in self.writes.iter().enumerate().filter(|(_, write)| is_confirmed(write)) {
+            match write.read {
+                Some(Seen::All(ref state)) => reads.push((reader, state)),
+                Some(Seen::Register { register, value }) => {
+                    register_limit = self.check_register(reader, register, value, end)?.or(register_limit);
+                }
+                None => {}
+            }
+        }
 
         let mut limit = None;
         let mut previous: Option<(WriteId, &State)> = None;
-        for (reader, state) in reads.chain([(self.writes.len(), end)]) {
+        for (reader, state) in reads.into_iter().chain([(self.writes.len(), end)]) {
             let name = if reader == self.writes.len() { "the final state".into() } else { format!("read {reader}") };
             let explain = |why| format!("{name} {why}");
             self.check_outcomes(reader, state).map_err(explain)?;
@@ -172,7 +221,28 @@ impl History {
             }
             previous = Some((reader, state));
         }
-        Ok(limit)
+        Ok(limit.or(register_limit))
+    }
+
+    /// A register has the value of the latest command before the read that has lasted.
+    fn check_register(
+        &self,
+        reader: WriteId,
+        register: usize,
+        value: Option<WriteId>,
+        end: &State,
+    ) -> Result<Option<Limit>, String> {
+        let lasting = self.commands().filter(|(id, ..)| *id < reader && end.markers.contains(id));
+        let assigned = |id| assignments(id).into_iter().find(|(at, _)| *at == register).map(|(_, value)| value);
+        let latest = lasting.filter_map(|(id, write, _)| Some((write, assigned(id)?))).last();
+        match latest {
+            _ if value == latest.and_then(|(_, expected)| expected) => Ok(None),
+            Some((write, _)) if write.is_carried => Ok(Some(Limit::CarriedCommand)),
+            Some((write, _)) if write.is_split && !write.is_acknowledged() => Ok(Some(Limit::SplitTail)),
+            _ => {
+                Err(format!("read {reader} has {value:?} in register {register}, which no order of commands explains"))
+            }
+        }
     }
 
     /// Whether a carried command takes effect after this read, although it ran before. The read can then have the part
@@ -190,7 +260,7 @@ impl History {
                 Outcome::Acknowledged { before } => write.term.is_some() || before <= reader,
                 Outcome::AcknowledgedAlone => reader == self.writes.len(),
                 Outcome::Failed if is_present => return Err(format!("has write {id}, which was rolled back")),
-                Outcome::Failed | Outcome::Unanswered => false,
+                Outcome::Failed | Outcome::Unanswered | Outcome::Read { .. } => false,
             };
             if is_promised && !is_present {
                 return Err(format!("is missing write {id}, which {} has acknowledged", NAMES[write.seat]));
@@ -289,7 +359,7 @@ fn a_read_may_have_a_part_of_the_carried_commands_only_while_the_rest_is_arrivin
         history.execute(seat, Some(LineId { family: 1, term }), false, &mut member, now).unwrap();
     }
     history.writes[2].outcome = Outcome::Acknowledged { before: 3 };
-    history.writes[2].read = Some(State { markers: [0].into(), registers: Registers::default() });
+    history.writes[2].read = Some(Seen::All(State { markers: [0].into(), registers: Registers::default() }));
     let end = history.read_state(&member.keys(now));
     assert!(history.check(&end).is_err());
 

@@ -27,7 +27,7 @@ use outside::Milestone;
 use setup::Setup;
 use world::World;
 
-const RULES: [Rule; 22] = [
+const RULES: [Rule; 24] = [
     Rule::Quorum,
     Rule::OneVote,
     Rule::StaleTerm,
@@ -37,6 +37,8 @@ const RULES: [Rule; 22] = [
     Rule::Ceiling,
     Rule::JointConsensus,
     Rule::Window,
+    Rule::ReadIndex,
+    Rule::Promise,
     Rule::Hold,
     Rule::Fence,
     Rule::Seal,
@@ -44,7 +46,7 @@ const RULES: [Rule; 22] = [
     Rule::BestBase,
     Rule::Cover,
     Rule::Family,
-    Rule::Lease,
+    Rule::Suspension,
     Rule::SettledVotes,
     Rule::CheckQuorum,
     Rule::Bootstrap,

@@ -86,7 +86,7 @@ pub(super) struct Process {
     uncommitted: VecDeque<Uncommitted>,
     /// The latest term in which a command has read all keys.
     read_in: Option<LineId>,
-    /// The end of the latest pause that has outlasted the lease.
+    /// The end of the latest pause that has outlasted the limit of rule *Suspension*.
     pub(super) resumed_us: Option<Micros>,
 
     logged: Logged,
@@ -365,6 +365,8 @@ impl Process {
             outside.assertions.note_saved(self.seat, &self.voter.saver.saved.record);
         }
         let checked = outside.assertions.check_step(subject!(self, now), &outside.history);
+        outside.heed(self.seat, checked);
+        let checked = outside.assertions.check_lease(subject!(self, now), self.clock, outside.now_us);
         outside.heed(self.seat, checked);
 
         while let Some(Transmit { to, message }) = self.voter.poll_transmit() {

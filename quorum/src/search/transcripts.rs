@@ -32,6 +32,7 @@ fn start_cluster(size: &str, options: &[&str]) -> World {
         match option.split_once('=').unwrap() {
             ("library", name) => setup.first_library = seat_of(name),
             ("fast-clock", name) => setup.clocks[seat_of(name)].offset_us = 100 * SECOND as i64,
+            ("detection", duration) => setup.detection_us = parse_duration(duration),
             _ => panic!("unknown option {option}"),
         }
     }
@@ -53,6 +54,7 @@ fn execute(world: &mut World, words: &[&str]) -> bool {
             }
             return false;
         }
+        ["read", name] => world.act(seat_of(name), |process, outside| process.run_read(None, outside)),
         ["write", name] => world.act(seat_of(name), Process::run_write),
         ["leave", name] => world.request_leave(seat_of(name)),
         ["resume", name] => world.start(seat_of(name)),
@@ -146,7 +148,7 @@ fn each_rule_has_a_transcript_that_fails_without_it() {
         wrong.extend(failure.map(|why| format!("{rule:?} fails with all rules: {why}")));
         match run(&script, Some(rule)) {
             (_, Some(why)) => text += &format!("{VERDICT}{why}\n"),
-            (_, None) => wrong.push(format!("{rule:?} passes without its rule")),
+            (text, None) => wrong.push(format!("{rule:?} passes without its rule:\n{text}")),
         }
 
         if std::env::var_os("UPDATE_EXPECT").is_some() {

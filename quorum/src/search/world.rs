@@ -5,7 +5,7 @@ use rumormill_sim::{Condition, Micros};
 
 use super::dice::Dice;
 use super::directory::Directory;
-use super::history::Limit;
+use super::history::{Limit, REGISTERS};
 use super::network::{Cut, Endpoint, Packet, Payload};
 use super::outside::{Milestone, Outside};
 use super::process::Process;
@@ -16,7 +16,7 @@ use crate::Phase;
 const LINK_INTERVAL_US: Micros = 50 * MS;
 /// The time that a cluster without faults may take to settle. It covers the 30 s that an isolated node waits.
 const SETTLE_TIMEOUT_US: Micros = 90 * SECOND;
-/// The lease of 2 s on the slowest clock, and a margin.
+/// The limit of rule *Suspension* on the slowest clock, and a margin.
 const LONG_PAUSE_US: Micros = 2_100 * MS;
 /// More steps at one instant mean that a process asks to be woken without making progress.
 const STEPS_PER_INSTANT_MAX: u64 = 1_000;
@@ -111,6 +111,7 @@ impl World {
 
         // A waiting client can come before the messages and the timers.
         if self.client_interval_us.is_some() && outside.dice.one_in(2) {
+            self.read(seat);
             self.act(seat, Process::run_command);
         }
         for packet in arrived {
@@ -340,12 +341,20 @@ impl World {
         }
     }
 
-    /// Sends a few commands to each primary, and sometimes a write to any node.
+    /// Reads one register, and sometimes all keys.
+    fn read(&mut self, seat: Seat) {
+        let dice = &mut self.outside.dice;
+        let register = (!dice.one_in(8)).then(|| dice.below(REGISTERS.len() as u64) as usize);
+        self.act(seat, |process, outside| process.run_read(register, outside));
+    }
+
+    /// Sends a few commands and a read to each primary, and sometimes a write to any node.
     fn run_clients(&mut self) {
         for seat in self.primaries() {
-            for _ in 0..self.outside.dice.pick(&[1, 1, 1, 4]) {
+            for _ in 0..self.outside.dice.pick(&[0, 1, 1, 1, 4]) {
                 self.act(seat, Process::run_command);
             }
+            self.read(seat);
         }
 
         let seat = self.outside.dice.below(2 * SEATS as u64) as Seat;

@@ -12,7 +12,7 @@ use rumormill_core::{Instant, Member, Now, ServiceApi as _};
 
 use super::departure::Departure;
 use super::electorate::{Advice, Ballots, Electorate};
-use super::lease::{Lease, RESUME_DELAY};
+use super::suspension::{RESUME_DELAY, Watchdog};
 use super::{Config, Event, Role, Voter};
 use crate::ballot::{Ballot, Endpoint, Frontiers, PrimaryMode};
 use crate::election::{Election, Link, Mandate, View, WAIT_TIMEOUT, Withdrawal};
@@ -40,6 +40,8 @@ pub struct Primary {
     /// The term.
     pub since: u64,
     pub endpoint: Endpoint,
+    /// See [`Ballot::serves_requests`].
+    pub serves_requests: bool,
 }
 
 /// What keeps a node from confirming writes, so that it must not be ready.
@@ -72,11 +74,11 @@ pub struct Report {
 /// The state that only the election uses.
 #[derive(Debug)]
 pub(super) struct Elector {
-    election: Election,
+    pub(super) election: Election,
     pub(super) electorate: Electorate,
     pub(super) departure: Departure,
     pub(super) ballots: Ballots,
-    pub(super) lease: Lease,
+    pub(super) watchdog: Watchdog,
     pub(super) is_primary: bool,
     started_at: Instant,
     next_push: Instant,
@@ -90,7 +92,7 @@ impl Elector {
             electorate: Electorate::new(now),
             departure: Departure::Staying,
             ballots: Ballots::new(),
-            lease: Lease::starting_at(now),
+            watchdog: Watchdog::starting_at(now),
             is_primary: false,
             started_at: now,
             next_push: now,
@@ -144,7 +146,8 @@ impl Elector {
             self.ballots.get(&claim.name).filter(|primary| primary.offered.is_none())?
         };
         let endpoint = ballot.endpoint.clone().unwrap_or_default();
-        Some(Primary { name: Arc::clone(&claim.name), since: claim.since, endpoint })
+        let serves_requests = ballot.serves_requests;
+        Some(Primary { name: Arc::clone(&claim.name), since: claim.since, endpoint, serves_requests })
     }
 }
 
@@ -167,17 +170,18 @@ impl<R> Voter<R> {
     pub fn handle_surroundings(&mut self, surroundings: Surroundings, member: &mut Member<Heap>, now: Now) {
         self.surroundings = surroundings;
         self.collect_ballots();
+        self.release_promise();
         if !self.is_involved() {
             self.elector.next_step = None;
             return;
         }
 
-        if self.elector.lease.resumes_at(now.at).is_none() {
+        if self.elector.watchdog.resumes_at(now.at).is_none() {
             self.step_election(member, now);
         }
 
         let tick = if self.elector.is_waiting(now.at) { FAST_TICK } else { TICK };
-        self.elector.next_step = Some(self.elector.lease.resumes_at(now.at).unwrap_or(now.at.after(tick)));
+        self.elector.next_step = Some(self.elector.watchdog.resumes_at(now.at).unwrap_or(now.at.after(tick)));
     }
 
     fn collect_ballots(&mut self) {
@@ -210,8 +214,9 @@ impl<R> Voter<R> {
         self.update_electorate(member, now.at);
 
         let is_claimant = self.elector.election.ballot.claim_of(&self.config.name).is_some();
-        self.elector.lease = if is_claimant { self.elector.lease.renewed(now.at) } else { Lease::starting_at(now.at) };
-        if !self.elector.lease.is_valid(now.at) {
+        self.elector.watchdog =
+            if is_claimant { self.elector.watchdog.renewed(now.at) } else { Watchdog::starting_at(now.at) };
+        if !self.elector.watchdog.is_valid(now.at) {
             return;
         }
 
@@ -220,6 +225,8 @@ impl<R> Voter<R> {
         let Elector { election, electorate, is_primary, .. } = &mut self.elector;
         election.ballot.standing = Some(electorate.standing.clone());
         election.ballot.is_unconfirmed = self.config.mode == PrimaryMode::Any;
+        election.ballot.serves_requests =
+            self.surroundings.serves_requests && self.config.mode == PrimaryMode::Majority;
         let withdrawal = election.step(&view);
         *is_primary = election.term().is_some() && view.mandate != Mandate::Pending;
 

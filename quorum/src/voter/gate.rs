@@ -1,7 +1,8 @@
-//! The one gate for all writes: whether a write may run, and when its reply may leave.
+//! The one gate for all requests: whether one may run, and when its reply may leave.
 //!
-//! A Redis command passes [`Voter::admit_command`], and its batch [`Voter::end_batch`]. Any other write passes
-//! [`Voter::admit`], and once it is durable [`Voter::hold`].
+//! A batch of a primary's client passes [`Voter::admit_batch`], each of its commands [`Voter::admit_command`] or
+//! [`Voter::note_read`], and then [`Voter::end_batch`]. Any other write passes [`Voter::admit`], and once it is durable
+//! [`Voter::hold`].
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Instant, Member, Now};
@@ -9,7 +10,7 @@ use rumormill_core::{Instant, Member, Now};
 use super::{Role, Voter};
 use crate::ballot::PrimaryMode;
 use crate::holds::HOLD_TIMEOUT;
-use crate::leader::{Leader, Recipient, Waiter};
+use crate::leader::{Effect, Leader, Waiter};
 use crate::rule::Rule;
 use crate::time::InstantExt as _;
 
@@ -23,10 +24,10 @@ pub enum WriteKind {
     Membership,
 }
 
-/// Why a Redis command may not run.
+/// Why a command may not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It may run once the lease or the ceiling has been renewed.
+    /// It may run once the ceiling has been renewed, or the wait after a suspension is over.
     Later,
     /// This node is not the primary, so its clients have to be disconnected.
     Deposed,
@@ -49,6 +50,15 @@ pub struct Pass {
     is_exempt: bool,
 }
 
+/// What the current batch has done.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    /// `None` until a command that may write has to wait for a quorum.
+    effect: Option<Effect>,
+    /// If it has read data on a leader: the latest of this node's changes that it may have seen.
+    read_seq: Option<u64>,
+}
+
 impl<R> Voter<R> {
     /// Whether the cluster has voters that confirm the writes of every interface. A new node has a line before it
     /// learns who they are.
@@ -57,7 +67,7 @@ impl<R> Voter<R> {
     }
 
     /// Whether this node may have to discard its data. A sole voter has no successor.
-    pub(crate) fn holds_replies(&self) -> bool {
+    pub fn holds_replies(&self) -> bool {
         let voters = &self.record.voters;
         let is_sole_voter = || voters.are_founded() && voters.names().all(|name| *name == self.config.name);
         self.has_voters() && !is_sole_voter()
@@ -83,7 +93,7 @@ impl<R> Voter<R> {
         }
     }
 
-    /// Call it before a write that is no Redis command.
+    /// Call it before a write that is no command.
     ///
     /// # Errors
     /// The write must not run.
@@ -117,7 +127,7 @@ impl<R> Voter<R> {
         self.config.mode == PrimaryMode::Majority && !self.role.leader().is_some_and(Leader::serves)
     }
 
-    /// Call it before a batch of Redis commands, even if it only reads. In mode `off`, every node runs its own.
+    /// Call it before a batch, even if it only reads. In mode `off`, every node runs its own Redis commands.
     ///
     /// # Errors
     /// [`Refusal::Deposed`] or [`Refusal::Later`].
@@ -126,14 +136,14 @@ impl<R> Voter<R> {
             Ok(())
         } else if !self.elector.is_primary || self.is_deposed() {
             Err(Refusal::Deposed)
-        } else if !self.elector.lease.is_valid(now) {
+        } else if !self.elector.watchdog.is_valid(now) {
             Err(Refusal::Later)
         } else {
             Ok(())
         }
     }
 
-    /// Call it before each Redis command that may write. Success makes [`Voter::end_batch`] hold the batch's replies if
+    /// Call it before each command that may write. Success makes [`Voter::end_batch`] hold the batch's replies if
     /// the cluster has voters.
     ///
     /// `now` is the command's time, which continues that of its batch. The process may have been suspended since then,
@@ -157,7 +167,7 @@ impl<R> Voter<R> {
             if self.lacks_majority(now.at) {
                 return Err(Refusal::NoMajority);
             }
-            self.only_deletes = self.holds_replies().then_some(false);
+            self.batch.effect = self.holds_replies().then_some(Effect::Writes);
             return Ok(());
         };
 
@@ -173,30 +183,50 @@ impl<R> Voter<R> {
             return Err(Refusal::Later);
         }
 
-        *self.only_deletes.get_or_insert(true) &= is_deletion;
+        let effect = if is_deletion { Effect::Deletes } else { Effect::Writes };
+        self.batch.effect = self.batch.effect.max(Some(effect));
         Ok(())
     }
 
-    /// Call it after each batch of Redis commands. If its replies have to wait, this calls `reply`, and keeps the
-    /// result until they may leave. A batch without replies has no `recipient`.
-    pub fn end_batch(&mut self, recipient: Option<Recipient>, member: &Member<Heap>, reply: impl FnOnce() -> R) {
-        // `admit_command` has set this if the batch may have written. Other batches need no confirmation.
-        let Some(only_deletes) = self.only_deletes.take() else { return };
-        if self.role.leader().is_some() {
+    /// Reports that this node's changes after `before` concern only these keys, so that reads of other keys need not
+    /// wait for them. Without this call, they concern all keys.
+    pub fn note_written<'k>(&mut self, before: u64, keys: impl Iterator<Item = &'k [u8]>, member: &Member<Heap>) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.own_changes.note(before, member.latest_change(), keys);
+        }
+    }
+
+    /// Call it for each command that only reads data. Without `keys`, it may read any.
+    #[inline]
+    pub fn note_read<'k>(&mut self, keys: Option<impl Iterator<Item = &'k [u8]>>, member: &Member<Heap>) {
+        let Role::Leader(leader) = &self.role else { return };
+        let latest = member.latest_change();
+        // The lookup can change nothing if all changes are confirmed, or the batch waits anyway.
+        let keys = keys.filter(|_| !leader.is_confirmed(latest) && self.batch.effect.is_none());
+        let seq = keys.map_or(latest, |keys| leader.own_changes.latest_of(keys, latest));
+        self.batch.read_seq = self.batch.read_seq.max(Some(seq));
+    }
+
+    /// Call it after each batch. If its replies have to wait, this calls `reply`, and keeps the result until they may
+    /// leave. All its requests must have arrived by `started`.
+    pub fn end_batch(&mut self, has_replies: bool, member: &Member<Heap>, started: Instant, reply: impl FnOnce() -> R) {
+        let Batch { effect, read_seq } = std::mem::take(&mut self.batch);
+        let Role::Leader(leader) = &mut self.role else {
+            if effect.is_some() && has_replies {
+                self.holds.push(Some(member.latest_change()), reply());
+            }
+            return;
+        };
+        if effect.is_some() {
             self.lineage.note_commands(member.latest_change());
         }
 
-        // Without replies nothing is acknowledged.
-        let Some(recipient) = recipient else { return };
-
         // Rule *Confirmation*. A write that has changed nothing waits too: its reply, such as the refusal of `SET NX`,
         // may rest on an unconfirmed write, or on a state that a successor has already changed.
-        let reply = reply();
-        match &mut self.role {
-            Role::Leader(leader) => {
-                leader.unsent.push_back(Waiter { change: member.ticket(), only_deletes, recipient, reply });
-            }
-            Role::Follower | Role::Deposed { .. } => self.holds.push(Some(member.latest_change()), reply),
+        let must_wait = |seq| !leader.may_answer_read(seq, member, started.as_micros());
+        let effect = effect.or_else(|| read_seq.is_some_and(must_wait).then_some(Effect::Reads));
+        if let Some(effect) = effect.filter(|_| has_replies) {
+            leader.unsent.push_back(Waiter { change: member.ticket(), effect, reply: reply() });
         }
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! | file | decides |
 //! |---|---|
-//! | `gate.rs` | whether a write may run, and when its reply may leave |
+//! | `gate.rs` | whether a command may run, and when its reply may leave |
 //! | `terms.rs` | what to do with votes, rounds and asks |
 //! | `fence.rs` | which gossip is merged, and when the replica is replaced |
-//! | `elect.rs`, `lease.rs` | one step of the election |
+//! | `elect.rs`, `suspension.rs` | one step of the election |
 //! | `electorate.rs`, `departure.rs` | when voters are founded and dissolved, and when one may leave |
 
 mod departure;
@@ -13,7 +13,7 @@ mod elect;
 mod electorate;
 mod fence;
 mod gate;
-mod lease;
+mod suspension;
 mod terms;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +29,7 @@ use crate::follower::Follower;
 use crate::holds::Holds;
 use crate::leader::{Leader, STALL_TIMEOUT_US};
 use crate::lineage::Lineage;
+use crate::promise::Promise;
 use crate::random::Random;
 use crate::record::Record;
 use crate::saver::{Loaded, Save, Saver};
@@ -38,6 +39,7 @@ use crate::wire::Message;
 use elect::Elector;
 pub use elect::{HAND_OVER_TIMEOUT, Impediment, Primary, Report};
 pub use electorate::Advice;
+use gate::Batch;
 pub use gate::{NoMajority, Pass, Refusal, WriteKind};
 
 /// What does not change while a process runs.
@@ -116,7 +118,7 @@ impl<R> Role<R> {
 /// | [`Voter::handle_message`], [`Voter::screen_gossip`] | [`Voter::poll_transmit`], [`Voter::stamp`] |
 /// | [`Voter::handle_saved`], [`Voter::handle_save_failed`] | [`Voter::poll_save`] |
 /// | [`Voter::handle_surroundings`], [`Voter::set_replica`] | [`Voter::poll_event`] |
-/// | [`Voter::admit`], [`Voter::hold`]; [`Voter::admit_command`], [`Voter::end_batch`] | [`Event::Reply`] |
+/// | [`Voter::admit`], [`Voter::hold`]; [`Voter::admit_command`], [`Voter::note_read`], [`Voter::end_batch`] | [`Event::Reply`] |
 /// | [`Voter::note_log_write`], [`Voter::note_logged`] | [`Voter::may_write_log`] |
 /// | [`Voter::note_discard`], [`Voter::note_restore`] | [`Voter::due_replacement`] |
 /// | the time | [`Voter::poll_timeout`], [`Voter::election_due`] |
@@ -137,6 +139,7 @@ pub struct Voter<R> {
     elector: Elector,
     pub(crate) role: Role<R>,
     pub(crate) follower: Follower,
+    promise: Option<Promise>,
     /// When the latest round has arrived, or the process has started.
     round_at: Instant,
     /// A message has arrived since the latest [`Voter::advance`].
@@ -148,8 +151,7 @@ pub struct Voter<R> {
     seals_requested_at: Instant,
 
     holds: Holds<R>,
-    /// If the current batch has run a command: whether all of them were deletions.
-    only_deletes: Option<bool>,
+    batch: Batch,
 
     /// These two have the outputs of one input, because the driver empties them after each.
     transmits: VecDeque<Transmit>,
@@ -173,6 +175,8 @@ impl<R> Voter<R> {
             random,
             replica: ReplicaState::default(),
             surroundings: Surroundings::default(),
+            // The previous process may have promised just before it stopped.
+            promise: Some(loaded.saved.record.term).filter(|term| *term > 0).map(|term| Promise::new(term, now)),
             record: loaded.saved.record,
             logging_since: None,
             role: Role::Follower,
@@ -183,7 +187,7 @@ impl<R> Voter<R> {
             sealed_at: BTreeMap::new(),
             seals_requested_at: now,
             holds: Holds::new(),
-            only_deletes: None,
+            batch: Batch::default(),
             transmits: VecDeque::new(),
             events: VecDeque::new(),
         }
@@ -242,6 +246,12 @@ impl<R> Voter<R> {
     pub fn poll_timeout(&self, member: &Member<Heap>) -> Option<Instant> {
         let request_due = self.role.leader().map(|leader| Instant::from_micros(leader.due_at(member)));
         [request_due, self.holds.next_deadline(), self.saver.retry_at()].into_iter().flatten().min()
+    }
+
+    /// The latest time at which the replica is known to have been current. It has every write that was acknowledged
+    /// before the primary sent the round that arrived then.
+    pub fn current_at(&self) -> Option<Instant> {
+        self.follower.current_at
     }
 
     /// While this node leads a term: that term, and the sequence number up to which each other member has confirmed

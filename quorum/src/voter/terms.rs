@@ -6,7 +6,9 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Instant, Member, Now, ServiceApi as _, Unconfirmed};
 
 use super::{Event, Role, Transmit, Voter};
+use crate::ballot::Ballot;
 use crate::leader::Traffic;
+use crate::promise::Promise;
 use crate::record::Saved;
 use crate::rule::Rule;
 use crate::stamp::LineId;
@@ -217,14 +219,48 @@ impl<R> Voter<R> {
         let void_terms = request.void_terms();
         let is_round = request.round.is_some();
         let line = request.round.as_ref().and_then(|round| round.line.clone());
-        if let Some(refusal) = self.follower.receive(&from, request, &mut self.record, member) {
+        let term = request.record.term;
+
+        // Rule *Promise*. The claimant repeats its request. A round shows that a quorum has voted already.
+        self.release_promise();
+        if !is_round && self.promise.is_some_and(|promise| promise.forbids_vote(term, now)) && Rule::Promise.is_on() {
+            return;
+        }
+        if let Some(refusal) = self.follower.receive(&from, request, &mut self.record, member, now) {
             return self.deliver(from, Body::Answer(refusal), member, now);
         }
 
+        self.promise = Some(Promise::new(term, now));
         if is_round {
             self.round_at = now;
         }
         self.lineage.follow(void_terms, line);
+    }
+
+    /// Ends the promise if its leader has withdrawn, so that a hand-over need not wait for it. A leader sends requests
+    /// only to members that have seen its claim, so a ballot without that claim is the later one.
+    pub(super) fn release_promise(&mut self) {
+        let Some(Promise { term, .. }) = self.promise else { return };
+        let ballot_of = |name: &Arc<str>| -> Option<&Ballot> {
+            if *name == self.config.name {
+                Some(&self.elector.election.ballot)
+            } else {
+                Some(self.elector.ballots.get(name)?)
+            }
+        };
+        let has_withdrawn = |name: &Arc<str>| {
+            ballot_of(name).is_some_and(|ballot| ballot.claim_of(name).is_none_or(|claim| claim.since > term))
+        };
+
+        // A new process does not know which member has the promise of the previous one.
+        let is_released = if self.follower.term == term {
+            has_withdrawn(&self.follower.leader)
+        } else {
+            self.record.voters.names().chain(self.replica.members.iter()).all(has_withdrawn)
+        };
+        if is_released {
+            self.promise = None;
+        }
     }
 
     /// Sends a message to a member, which may be this node.

@@ -37,7 +37,7 @@ impl WriteQueue {
     }
 
     pub(super) fn writer(&self, stream: SendStream) -> Writer {
-        Writer { stream: Some(stream), queued: None, queue: self.clone() }
+        Writer { stream: Some(stream), queued: None, queue: self.clone(), resets: false }
     }
 }
 
@@ -66,6 +66,17 @@ pub(super) struct Writer {
     /// Returns the stream when its queued write is complete.
     queued: Option<oneshot::Receiver<io::Result<SendStream>>>,
     queue: WriteQueue,
+    /// Dropping the writer discards the bytes that the peer has not received.
+    pub(super) resets: bool,
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        if let Some(stream) = self.stream.as_mut().filter(|_| self.resets) {
+            // This fails if the peer has all bytes already.
+            let _ = stream.reset(0_u32.into());
+        }
+    }
 }
 
 impl Writer {

@@ -1,13 +1,13 @@
-//! Passes the clients' writes through the gate, and records their outcomes.
+//! Passes the clients' requests through the gate, and records their outcomes.
 
 use rumormill_core::ServiceApi as _;
 
 use super::{Process, subject};
 use crate::search::assertions::Subject;
-use crate::search::history::{Outcome, Write, WriteId, has_marker};
+use crate::search::history::{Outcome, REGISTERS, Write, WriteId, assignments, has_marker};
 use crate::search::network::Frontiers;
 use crate::search::outside::Outside;
-use crate::{Pass, Recipient, WriteKind};
+use crate::{Pass, WriteKind};
 
 /// One in this many commands reads all keys, and so does the first one of a term.
 const READ_INTERVAL: u64 = 8;
@@ -52,11 +52,15 @@ impl Process {
         let term = self.voter.role.leader().and_then(|leader| Some(leader.line.as_ref()?.id));
         let is_first = std::mem::replace(&mut self.read_in, term) != term;
         let reads = term.is_some() && (is_first || outside.dice.one_in(READ_INTERVAL));
+        let before = member.latest_change();
         let executed = outside.history.execute(self.seat, term, reads, member, now).ok();
+        // No read names a marker.
+        if let Some(id) = executed.filter(|_| !reads) {
+            self.voter.note_written(before, assignments(id).into_iter().map(|(at, _)| REGISTERS[at]), member);
+        }
 
         let mut sequel = Sequel::Reply;
-        let recipient = executed.map(|_| outside.dice.pick(&[Recipient::Client, Recipient::EntryNode]));
-        self.voter.end_batch(recipient, member, || {
+        self.voter.end_batch(executed.is_some(), member, now.at, || {
             sequel = Sequel::Nothing;
             executed.unwrap()
         });
@@ -71,7 +75,44 @@ impl Process {
         }
     }
 
-    /// A write over HTTP or from the library.
+    /// A read of one register, or else of all keys, on a node that considers itself the primary.
+    pub(in crate::search) fn run_read(&mut self, register: Option<usize>, outside: &mut Outside) {
+        let now = self.now(outside);
+        if let Err(refusal) = self.voter.admit_batch(now.at) {
+            return self.note_write(outside, format_args!("refuses a read: {refusal:?}"));
+        }
+        // A blocked leader has the documented exception.
+        if self.voter.role.leader().is_none_or(|leader| leader.is_blocked) {
+            return;
+        }
+
+        let member = self.node.member_mut().unwrap();
+        let Ok((id, shown)) = outside.history.read(self.seat, register, member, now) else { return };
+        self.voter.note_read(register.map(|at| [REGISTERS[at]].into_iter()), member);
+        let mut is_held = false;
+        self.voter.end_batch(true, member, now.at, || {
+            is_held = true;
+            id
+        });
+
+        self.note_write(outside, format_args!("runs read {id}"));
+        if !is_held {
+            let checked = outside.assertions.check_read(subject!(self, now), &outside.history, shown);
+            outside.heed(self.seat, checked);
+            self.answer_read(id, outside);
+        }
+    }
+
+    fn answer_read(&self, id: WriteId, outside: &mut Outside) {
+        // A read of a change that a full disk has rolled back gets an error.
+        let is_rolled_back = self.member().is_committed(&outside.history.writes[id].receipt).is_err();
+        if !is_rolled_back && !self.voter.role.leader().is_some_and(|leader| leader.is_blocked) {
+            self.note_write(outside, format_args!("answers read {id}"));
+            outside.history.writes[id].outcome = Outcome::Read { is_answered: true };
+        }
+    }
+
+    /// A write from the library.
     pub(in crate::search) fn run_write(&mut self, outside: &mut Outside) {
         let now = self.now(outside);
         if !self.accepts_writes() {
@@ -112,6 +153,9 @@ impl Process {
     }
 
     pub(super) fn reply(&mut self, id: WriteId, outside: &mut Outside) {
+        if matches!(outside.history.writes[id].outcome, Outcome::Read { .. }) {
+            return self.answer_read(id, outside);
+        }
         // When the voters are dissolved, a reply is released before its write is durable. The front end still waits.
         if let Some(uncommitted) = self.uncommitted.iter_mut().find(|uncommitted| uncommitted.id == id) {
             uncommitted.sequel = Sequel::Reply;

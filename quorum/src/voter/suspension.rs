@@ -1,4 +1,4 @@
-//! Keeps a primary that was suspended from executing before it has checked its followers (rule *Lease*).
+//! Keeps a primary that was suspended from executing before it has checked its followers (rule *Suspension*).
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use crate::rule::Rule;
 use crate::time::InstantExt as _;
 
 /// A longer gap between two steps of the election means that the process was suspended, and may have been replaced.
-const LEASE: Duration = Duration::from_secs(2);
+const GAP_MAX: Duration = Duration::from_secs(2);
 /// How long a claimant then waits to learn which of its links have closed.
 pub(super) const RESUME_DELAY: Duration = Duration::from_secs(1);
 
 /// See the [module](self).
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Lease {
-    Held {
+pub(super) enum Watchdog {
+    Awake {
         until: Instant,
     },
     /// The election takes no step, because the ballots are out of date.
@@ -24,26 +24,26 @@ pub(super) enum Lease {
     },
 }
 
-impl Lease {
+impl Watchdog {
     pub(super) fn starting_at(now: Instant) -> Self {
-        Self::Held { until: now.after(LEASE) }
+        Self::Awake { until: now.after(GAP_MAX) }
     }
 
     pub(super) fn is_valid(self, now: Instant) -> bool {
-        matches!(self, Self::Held { until } if now <= until) || !Rule::Lease.is_on()
+        matches!(self, Self::Awake { until } if now <= until) || !Rule::Suspension.is_on()
     }
 
     /// The end of the wait after a suspension, if that is still ahead.
     pub(super) fn resumes_at(self, now: Instant) -> Option<Instant> {
         match self {
             Self::Resuming { until } if now < until => Some(until),
-            Self::Resuming { .. } | Self::Held { .. } => None,
+            Self::Resuming { .. } | Self::Awake { .. } => None,
         }
     }
 
-    /// The lease of a claimant after its next step of the election.
+    /// The state of a claimant after its next step of the election.
     pub(super) fn renewed(self, now: Instant) -> Self {
-        let has_waited = matches!(self, Self::Resuming { until } if now.since(until) < LEASE);
+        let has_waited = matches!(self, Self::Resuming { until } if now.since(until) < GAP_MAX);
         if self.is_valid(now) || has_waited {
             return Self::starting_at(now);
         }
