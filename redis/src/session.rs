@@ -566,7 +566,13 @@ impl Session {
 
         let Some(queue) = self.queue.take() else { return Ok(Flow::Done) };
         let watched = std::mem::take(&mut self.client.watched);
+        let before = node.member.latest_change();
         let flow = self.transact(node, |cx| queue.execute(cx, &watched));
+        if node.status.role.is_on()
+            && let Some(keys) = queue.written_keys()
+        {
+            node.note_written(before, keys);
+        }
         if flow == Ok(Flow::Yield) {
             // The next batch runs this `EXEC` again.
             self.queue = Some(queue);

@@ -43,6 +43,16 @@ impl QueuedCommands {
         fits.ok_or(Error::BUFFERS_FULL)
     }
 
+    /// The keys that the commands may change, if they are all known.
+    pub(super) fn written_keys(&self) -> Option<impl Iterator<Item = &[u8]>> {
+        let writes = || {
+            let commands = self.commands.iter().filter_map(|args| Some((Command::find(args).ok()?, args)));
+            commands.filter(|(command, _)| command.class >= Class::Write)
+        };
+        let are_known = writes().all(|(command, _)| command.names_all_keys());
+        are_known.then(|| writes().flat_map(|(command, args)| command.keys(args)))
+    }
+
     /// Makes `EXEC` fail, because a command was rejected.
     pub(super) fn fail(&mut self) {
         *self = Self { has_failed: true, ..Self::new() };

@@ -46,7 +46,7 @@ async fn the_document_has_exactly_the_routes_methods_and_parameters_of_the_api()
         assert!(!below.is_empty(), "{prefix} is not documented");
         routes.extend(below);
     }
-    routes.extend(literals("import_key.rs", "PATH: &str ="));
+    routes.extend(literals("mod.rs", "PATH: &str ="));
     assert_eq!(routes, paths.keys().cloned().collect());
 
     for (path, item) in paths {
@@ -66,7 +66,14 @@ async fn the_document_has_exactly_the_routes_methods_and_parameters_of_the_api()
                 let parameter = document.pointer(&parameter["$ref"].as_str().unwrap()[1..]).unwrap();
                 parameter["name"].as_str().unwrap().to_owned()
             };
-            let documented: BTreeSet<_> = operation["parameters"].as_array().into_iter().flatten().map(name).collect();
+            let mut documented: BTreeSet<_> =
+                operation["parameters"].as_array().into_iter().flatten().map(name).collect();
+
+            // This parameter chooses the node, and does not reach the endpoint.
+            if documented.remove("stale") {
+                let (_, detail) = probe(&node, method, &format!("{path}?stale&unknown")).await;
+                assert!(detail.contains("unknown parameter `unknown`"), "{method} {path}: {detail}");
+            }
 
             // The error for an unknown parameter lists the allowed ones.
             let (_, detail) = probe(&node, method, &format!("{path}?unknown")).await;

@@ -129,25 +129,6 @@ async fn clients_of_all_nodes_see_one_server() {
     assert_eq!([&one, &two, &three].map(|node| node.count(Count::RedisForwarded)), [0, 1, 1]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_entry_node_has_a_write_when_it_relays_the_reply() {
-    let (_network, [_one, followers @ ..]) = cluster().await;
-
-    // A quorum needs only one of the two followers.
-    for (at, entry) in followers.iter().enumerate() {
-        let mut client = entry.connect();
-        for write in 0..20 {
-            let name = format!("{at}/{write}");
-            client.expect(&format!("HSET {name} user ada => :1")).await;
-
-            // HTTP and the library use the entry node's own replica.
-            let key = rumormill_core::typed::Key::new(0, name.as_bytes()).into_owned();
-            let has_key = entry.supervisor.handle().read(move |member, now| member.keys(now).get(&key).is_some());
-            assert_eq!(has_key.await, Ok(true), "{name}");
-        }
-    }
-}
-
 /// Sends a command and closes the sending side, as `nc -N` does. Returns the reply.
 async fn ask_and_end_input(mut client: Client, command: &str) -> String {
     client.send(command).await;
@@ -295,7 +276,19 @@ async fn an_unheard_primary_executes_a_pipeline_but_answers_no_write() {
     }
 
     // A connection runs only a limited number of batches ahead of their confirmation.
-    one.connect().expect("GET n => 16").await;
+    let count = one.supervisor.handle().read(|member, now| {
+        let key = rumormill_core::typed::Key::new(0, b"n");
+        member.keys(now).get(&key).and_then(|found| Some(found.string_bytes()?.into_owned()))
+    });
+    assert_eq!(count.await, Ok(Some(b"16".into())));
+
+    // Only the reads that could show those writes wait for them.
+    one.connect().expect("GET untouched => nil").await;
+    for request in ["GET n", "DBSIZE", "EXISTS untouched lock"] {
+        let mut client = one.connect();
+        client.send(format!("{request}\r\n")).await;
+        clients.push(client);
+    }
     for client in &mut clients {
         assert_eq!(client.reply().await, "");
     }

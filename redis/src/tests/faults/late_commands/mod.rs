@@ -88,6 +88,8 @@ impl World {
 
     /// Writes a cart at the primary `n1`, cuts off `side`, and lets `n1` run a deletion that it cannot get confirmed.
     fn strand(&mut self, side: &[usize]) {
+        // Real disks decide which node is ready first.
+        self.hand_role_to_n1();
         assert_eq!(self.ask(0, "SADD cart apple"), ":1");
         assert_eq!(self.primaries(), [0]);
         self.block(|from, to| side.contains(&from) != side.contains(&to));
