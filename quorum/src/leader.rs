@@ -108,6 +108,8 @@ pub(crate) struct Leader<R> {
     /// The progress of the take-over, by the id of each voter's storage. A member that returns with other storage has
     /// another state, which has to be merged again.
     merges: BTreeMap<u64, Merge>,
+    /// This node's latest change before the claim, which may not have been durable then.
+    earlier_seq: Option<u64>,
     /// See [`Request::best_base`].
     best_base: Option<u64>,
     pub(crate) own_line: OwnLine,
@@ -131,6 +133,8 @@ pub(crate) struct Leader<R> {
     window: Window,
     pub(crate) own_changes: OwnChanges,
     other_changes: OtherChanges,
+    /// The latest own change that a round has confirmed.
+    confirmed_seq: u64,
     /// The end of the lease.
     pub(crate) leased_until: u64,
     /// The latest change that a round has included.
@@ -183,6 +187,7 @@ impl<R> Leader<R> {
             roster: Roster::default(),
             answers: BTreeMap::new(),
             merges: BTreeMap::new(),
+            earlier_seq: None,
             best_base: None,
             own_line: OwnLine::default(),
             line: None,
@@ -195,6 +200,7 @@ impl<R> Leader<R> {
             window,
             own_changes: OwnChanges::new(),
             other_changes: OtherChanges::default(),
+            confirmed_seq: 0,
             leased_until: 0,
             sent_seq: 0,
             latest_id: 0,
@@ -292,7 +298,7 @@ impl<R> Leader<R> {
 
     /// Whether a quorum stores this node's changes up to `seq`.
     pub(crate) fn is_confirmed(&self, seq: u64) -> bool {
-        seq <= self.window.confirmed()
+        seq <= self.confirmed_seq
     }
 
     /// Rule *Read index*: whether a read that has seen this node's changes up to `seq` needs no round.
@@ -624,7 +630,8 @@ impl<R> Leader<R> {
         let stored_id = self.confirmed_by_quorum(|answer| answer.stored.id);
         self.confirmed_id = self.confirmed_id.max(stored_id);
         self.ceiling_us = self.ceiling_us.max(self.confirmed_by_quorum(|answer| answer.ceiling_us));
-        self.window.confirm(self.confirmed_by_quorum(|answer| answer.stored.seq));
+        self.confirmed_seq = self.confirmed_seq.max(self.confirmed_by_quorum(|answer| answer.stored.seq));
+        self.window.confirm(self.confirmed_seq);
 
         // The id of a request is also the time at which it was sent.
         let promised_at = self.confirmed_by_quorum(|answer| if answer.promises { answer.heard } else { 0 });

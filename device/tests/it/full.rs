@@ -320,7 +320,8 @@ fn the_free_flash_reaches_0_before_a_write_is_rejected_and_returns_after_deletio
         fleet.radio.fall_silent(MINUTE_MS);
     }
     // The row's sequence number and the timestamps in the preamble have become longer.
-    assert!(free_at_start - fleet.device(0).free_flash_bytes() < 8);
+    let missing = free_at_start - fleet.device(0).free_flash_bytes();
+    assert!(missing < 8, "{missing} bytes have not returned");
 
     fleet.flash[0].cut_after(Some(0));
     update(&mut fleet, 0, write_text(0, 0)).unwrap_err();

@@ -31,6 +31,12 @@ fn base_of(answer: &Answer, voters: &Voters) -> Option<u64> {
 impl<R> Leader<R> {
     /// Rule *Leader completeness*: starts to serve once this node has merged the states of a quorum of votes.
     pub(super) fn try_take_over(&mut self, voters: &Voters, record: &mut Record, member: &mut Member<Heap>, now: Now) {
+        // A command of an earlier term that still waits for this node's disk would appear after the take-over.
+        let earlier_seq = *self.earlier_seq.get_or_insert(member.latest_change());
+        if member.replica().own_seq() < earlier_seq.min(member.latest_change()) {
+            return;
+        }
+
         // This node answers itself once it has saved the term. The decisions below need the contents of that answer.
         let Some(own) = self.answers.get(member.id(member.me())) else { return };
         let is_full = own.is_full;

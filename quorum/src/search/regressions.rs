@@ -4,19 +4,11 @@ use rumormill_sim::Condition;
 
 use super::dice::Dice;
 use super::network::Cut;
+use super::outside::Milestone;
 use super::process::Process;
 use super::setup::{MS, SECOND, Seat, Setup};
 use super::world::World;
-use super::{new_world, run};
-
-#[track_caller]
-fn assert_passes(seed: u64) {
-    let mut world = new_world(seed);
-
-    run(&mut world);
-
-    assert!(world.outside.violation.is_none(), "seed {seed}: {:?}", world.outside.violation);
-}
+use crate::voter::Role;
 
 /// Writes each of the three registers that the assertions compare.
 fn write_registers(world: &mut World, primary: Seat) {
@@ -52,21 +44,6 @@ fn a_member_repairs_the_holes_from_a_former_primary_before_it_confirms_a_round()
 
     assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
     assert!(has_failed_over);
-}
-
-/// Two of five voters have the mode `majority`. One of the other three is wiped, and rejoins. For a moment, it knows
-/// only those three as members, which are a quorum without the mode.
-#[test]
-fn a_node_that_knows_only_some_members_does_not_dissolve_the_voters() {
-    assert_passes(3_899_900_499_795_527_189);
-    assert_passes(15_479_577_767_129_531_804);
-}
-
-/// A request to join is delayed for seconds. It arrives after its sender has announced its departure, but before that
-/// sender has exited.
-#[test]
-fn the_cluster_settles_although_a_departure_overtakes_a_request_to_join() {
-    assert_passes(448_278_827_180_211_601);
 }
 
 #[test]
@@ -110,11 +87,54 @@ fn a_newcomer_whose_first_command_waits_for_the_disk_does_not_count_as_empty() {
     assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
 }
 
-/// A newcomer accepts a part of the unconfirmed changes beyond a gap before its first round, which is a documented
-/// limit. The message that fills the gap arrives after that round.
+/// Returns a cluster whose only voter is `n1`. The member `n2` cannot confirm a round, because its disk stands.
+fn sole_voter_beside_a_member() -> World {
+    let mut world = World::new(Setup::calm(2), Dice::new(1));
+    world.settle();
+    world.request_leave(1);
+    assert!(world.run_until(10 * SECOND, |world| world.installed() == [0] && world.is_settled()));
+
+    world.start(1);
+    world.set_disk(1, Condition::Stands);
+    assert!(world.run_until(10 * SECOND, |world| world.process(0).unwrap().member().members().count() == 2));
+    world
+}
+
 #[test]
-fn the_message_that_fills_a_gap_is_not_blamed_for_an_earlier_split() {
-    // That part comes from the leader in the first run, and from a follower in the second.
-    assert_passes(5_936_569_410_983_594_214);
-    assert_passes(91_654_724_530_509_668);
+fn a_sole_voter_holds_its_replies_once_it_has_voted_for_another_member() {
+    let mut world = sole_voter_beside_a_member();
+    let voter = |world: &World| {
+        let voter = &world.process(0).unwrap().voter;
+        (voter.record.voters.names().count(), voter.holds_replies())
+    };
+    assert_eq!(voter(&world), (1, false));
+
+    // The term of `n1` ends, and `n2` claims the next one.
+    world.set_disk(0, Condition::Stands);
+    world.act(0, Process::run_command);
+    world.run(SECOND);
+    world.set_disk(1, Condition::Works);
+    assert!(world.run_until(40 * SECOND, |world| &*world.process(0).unwrap().voter.follower.leader == "n2"));
+
+    // A write that it acknowledged alone would be discarded with the unanswered command.
+    assert!(voter(&world).1);
+    world.finish();
+    assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
+}
+
+#[test]
+fn a_node_takes_over_again_only_when_its_earlier_commands_are_durable() {
+    let mut world = World::new(Setup { log_us: 3 * SECOND, ..Setup::calm(3) }, Dice::new(1));
+    world.settle();
+    let primary = world.primaries()[0];
+
+    // The second command waits for the batch of the first, while the node loses its role and claims it again.
+    world.act(primary, Process::run_command);
+    world.act(primary, Process::run_command);
+    world.act(primary, |process, _| process.voter.role = Role::Deposed { term: process.voter.record.term });
+    let successor = world.await_milestone(20 * SECOND, Milestone::TakeOver);
+
+    assert_eq!(successor, Some(primary));
+    let member = world.process(primary).unwrap().member();
+    assert_eq!(member.replica().own_seq(), member.latest_change());
 }

@@ -248,3 +248,47 @@ impl<R> Voter<R> {
         (!unreachable.is_empty()).then_some(Advice::UnreachableVoters(unreachable))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rumormill_core::Now;
+
+    use super::*;
+    use crate::saver::Loaded;
+    use crate::surroundings::{Peer, ReplicaState, Surroundings};
+    use crate::voter::Config;
+
+    /// Whether `a` keeps the voters `all` if it knows the members `a`, `b` and `c`, none of which has the mode.
+    fn keeps_voters(all: &[&str]) -> bool {
+        let now = Now::monotonic_ms(0);
+        let known = ["a", "b", "c"];
+        let mut member = Member::join(rumormill_core::Config::default(), "a", known, now).unwrap();
+        let config = Config {
+            name: "a".into(),
+            mode: PrimaryMode::Off,
+            endpoint: None,
+            is_embedded: true,
+            has_disk: false,
+            has_peers: true,
+            value_bytes_max: 1 << 20,
+            seed: 1,
+        };
+        let mut voter = Voter::<()>::new(config, Loaded::default(), now.at);
+        voter.set_replica(ReplicaState { members: Arc::new(known.map(Arc::from).into()), ..ReplicaState::default() });
+
+        let set: BTreeMap<_, _> = all.iter().map(|name| (Arc::from(*name), 1)).collect();
+        let voters = Arc::new(Voters { rank: (1, 1), old: set.clone(), new: set, family: 1 });
+        let standing = Standing { voters, never_leads: true, ..Standing::default() };
+        let ballot = Some(Arc::new(Ballot { standing: Some(standing), ..Ballot::default() }));
+        let peer = Peer { is_connected: true, is_linked: true, ballot, ..Peer::default() };
+        let peers = ["b", "c"].map(|name| (name.into(), peer.clone())).into();
+        voter.handle_surroundings(Surroundings { peers, ..Surroundings::default() }, &mut member, now);
+        voter.record.voters.are_founded()
+    }
+
+    #[test]
+    fn a_node_that_knows_only_some_members_does_not_dissolve_the_voters() {
+        assert!(keeps_voters(&["a", "b", "c", "d", "e"]), "`d` and `e` may have the mode `majority`");
+        assert!(!keeps_voters(&["a", "b", "c"]));
+    }
+}

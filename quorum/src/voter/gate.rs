@@ -11,6 +11,7 @@ use super::{Role, Voter};
 use crate::ballot::PrimaryMode;
 use crate::holds::HOLD_TIMEOUT;
 use crate::leader::{Effect, Leader, Waiter};
+use crate::line::Line;
 use crate::rule::Rule;
 use crate::time::InstantExt as _;
 
@@ -66,11 +67,16 @@ impl<R> Voter<R> {
         self.record.voters.family != 0 || self.lineage.line().is_some()
     }
 
-    /// Whether this node may have to discard its data. A sole voter has no successor.
+    /// Whether this node may have to discard its data. A sole voter has no successor, unless it has voted for a member
+    /// that is no voter.
     pub fn holds_replies(&self) -> bool {
         let voters = &self.record.voters;
         let is_sole_voter = || voters.are_founded() && voters.names().all(|name| *name == self.config.name);
-        self.has_voters() && !is_sole_voter()
+        let is_own_term = |line: &Line| {
+            line.id.term == self.record.term && line.primary.as_ref().is_some_and(|it| it.name == self.config.name)
+        };
+        let has_no_successor = || self.replica.members.len() <= 1 || self.lineage.line().is_some_and(is_own_term);
+        self.has_voters() && !(is_sole_voter() && has_no_successor())
     }
 
     /// Whether a write would only time out.

@@ -283,7 +283,7 @@ async fn an_unheard_primary_executes_a_pipeline_but_answers_no_write() {
     assert_eq!(count.await, Ok(Some(b"16".into())));
 
     // Only the reads that could show those writes wait for them.
-    one.connect().expect("GET untouched => nil").await;
+    one.connect().expect("GET untouched => $-1").await;
     for request in ["GET n", "DBSIZE", "EXISTS untouched lock"] {
         let mut client = one.connect();
         client.send(format!("{request}\r\n")).await;

@@ -8,15 +8,18 @@
     stalled     300 forwarded clients that read nothing
     clients     four client libraries follow a crash through the Sentinel port
     faults      locks, INCR and SADD in random faults, beside Redis with Sentinel and min-replicas-to-write 1
+    histories   the requests of Redis and HTTP clients on all nodes are linearizable in those faults, by Porcupine
     failover    pauses and lost writes, beside Redis with Sentinel
     throughput  direct and forwarded clients, beside --baseline and Redis with WAIT 1 after each write
     writes      SET and HTTP PUT with disks, beside a Redis with two replicas and appendfsync always
+    reads       GET and a mix with a tenth of writes, over Redis and HTTP, beside --baseline
     returns     how long a former primary with a million keys takes to drop a command, beside Redis
 
-The last four need a release build and a quiet machine. Runs as root in a private network namespace, with:
+The last five need a release build and a quiet machine. Runs as root in a private network namespace, with:
 
     apt-get install nftables redis-server ruby-redis nodejs npm apache2-utils
     pip install redis
+    cargo fetch --locked --manifest-path testing/campaigns/primary/checker/Cargo.toml
     npm install --prefix DIR ioredis redis && export NODE_PATH=DIR/node_modules
 """
 
@@ -43,7 +46,8 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
 
 from contention import History, inject
 from groups import DATA_PORT, HOSTS, PASSWORD, UNAVAILABLE, Group, Nodes, Sentinels, connect, heal, isolate, until
-from speed import compare_returns, compare_writes
+from linearizable import Histories, over_http, over_redis
+from speed import compare_reads, compare_returns, compare_writes
 
 HERE = Path(__file__).resolve().parent
 PARTITION_S = 15
@@ -244,6 +248,21 @@ def faults(options: argparse.Namespace) -> None:
         assert isinstance(group, Sentinels) or not any(wrong for wrong, _ in errors.values()), "writes were lost"
 
 
+def histories(options: argparse.Namespace) -> None:
+    recorded = Histories()
+    with Nodes(folder(), options.program) as nodes:
+        clients = [recorded.client(interface(host)) for host in HOSTS for interface in (over_redis, over_http)]
+        with running(*clients):
+            injected = inject(nodes, options.seed, 7 * options.runs)
+
+    requests = [request for history in recorded.keys.values() for request in history]
+    unanswered = sum(end is None for _, end, _ in requests)
+    verdicts = recorded.check()
+    print(f"histories, {injected.total()} faults with seed {options.seed}: {len(requests):,} requests,")
+    print(f"    {unanswered} of them unanswered; keys by verdict: {dict(verdicts)}")
+    assert set(verdicts) == {"Ok"}, "a history is not known to be linearizable"
+
+
 def waiting_rate(host: str, clients: int, waits: bool) -> float:
     """Writes per second of clients that can send WAIT along with each SET, which redis-benchmark cannot."""
     request = b"SET key:%d xxx\r\n" + (b"WAIT 1 0\r\n" if waits else b"")
@@ -295,18 +314,23 @@ def writes(options: argparse.Namespace) -> None:
     compare_writes(folder, options.program, options.runs)
 
 
+def reads(options: argparse.Namespace) -> None:
+    programs = {"this version": options.program} | ({"baseline": options.baseline.resolve()} if options.baseline else {})
+    compare_reads(folder, programs, options.runs)
+
+
 def returns(options: argparse.Namespace) -> None:
     compare_returns(folder, options.program, options.runs)
 
 
 def main() -> int:
-    all_parts = [restarts, rotation, stalled, clients, faults, failover, throughput, writes, returns]
+    all_parts = [restarts, rotation, stalled, clients, faults, histories, failover, throughput, writes, reads, returns]
     parts = {part.__name__: part for part in all_parts}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", default=list(parts), metavar="PART")
     parser.add_argument("--program", type=Path, default=HERE.parents[2] / "target/debug/rumormill-net")
     parser.add_argument("--runs", type=int, default=3, help="of each measurement")
-    parser.add_argument("--baseline", type=Path, help="an earlier release, for the part throughput")
+    parser.add_argument("--baseline", type=Path, help="an earlier release, for the parts throughput and reads")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**6))
     options = parser.parse_args()
     options.program = options.program.resolve()

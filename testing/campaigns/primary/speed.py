@@ -1,11 +1,13 @@
 """The speed of three durable nodes with a majority, beside a Redis that has two replicas and waits for neither."""
 
+import itertools
 import re
 import signal
 import statistics
 import subprocess
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from groups import HOSTS, PASSWORD, Group, Nodes, Sentinels, connect, heal, isolate, until
@@ -32,6 +34,11 @@ def follower(group: Group) -> str:
     return next(host for host in HOSTS if host != group.primary())
 
 
+def print_medians(rates: dict[str, list[float]]) -> None:
+    for title, found in sorted(rates.items()):
+        print(f"{title}: {statistics.median(found):,.0f}/s, from {min(found):,.0f} to {max(found):,.0f}")
+
+
 def compare_writes(folder: Callable[[], Path], program: Path, runs: int) -> None:
     """Prints the median rates. The servers take turns, so that both meet the same state of the machine."""
     rates: dict[str, list[float]] = {}
@@ -50,9 +57,53 @@ def compare_writes(folder: Callable[[], Path], program: Path, runs: int) -> None
         with Sentinels(folder()) as servers:
             for title, *load in LOADS:
                 rates.setdefault(f"{title}: Redis", []).append(set_rate(servers.primary(), *load))
+    print_medians(rates)
 
-    for title, found in sorted(rates.items()):
-        print(f"{title}: {statistics.median(found):,.0f}/s, from {min(found):,.0f} to {max(found):,.0f}")
+
+def get_rate(host: str, clients: int, depth: int, requests: int) -> float:
+    options = f"-h {host} -a {PASSWORD} -t get -r 100000 -c {clients} -P {depth} -n {requests} --csv"
+    return float(subprocess.check_output(["redis-benchmark", *options.split()], text=True).split('"')[-14])
+
+
+def mixed_rate(host: str) -> float:
+    """45 clients read nine times as many keys as 5 others write, all at random among the same 100,000."""
+    started = time.monotonic()
+    with ThreadPoolExecutor() as pool:
+        rates = [pool.submit(get_rate, host, 45, 1, 90_000), pool.submit(set_rate, host, 5, 1, 10_000)]
+    for rate in rates:
+        rate.result()
+    return 100_000 / (time.monotonic() - started)
+
+
+def http_get_rate(host: str) -> float:
+    command = [*"ab -q -k -c 50 -n 30000 -H".split(), f"Authorization: Bearer {PASSWORD}"]
+    report = subprocess.check_output([*command, f"http://{host}:7118/keys/key"], text=True)
+    assert "Non-2xx" not in report, report
+    return float(re.findall(r"Requests per second: +(\S+)", report)[0])
+
+
+def compare_reads(folder: Callable[[], Path], programs: dict[str, Path], runs: int) -> None:
+    """Prints the median rates of 50 clients. The programs take turns."""
+    rates: dict[str, list[float]] = {}
+    body = folder() / "body"
+    body.write_text("x" * VALUE_BYTES)
+
+    for _, (name, program) in itertools.product(range(runs), programs.items()):
+        with Nodes(folder(), program) as nodes:
+            primary, other = nodes.primary(), follower(nodes)
+            set_rate(primary, 50, 16, 200_000)
+            found = {
+                "GET at the primary": get_rate(primary, 50, 1, 200_000),
+                "GET at the primary, -P 16": get_rate(primary, 50, 16, 2_000_000),
+                "nine GET to one SET at the primary": mixed_rate(primary),
+                "HTTP PUT at the primary": put_rate(primary, 50, 20_000, body),
+                "HTTP PUT at a follower": put_rate(other, 50, 20_000, body),
+                "HTTP GET at the primary": http_get_rate(primary),
+                "HTTP GET at a follower": http_get_rate(other),
+            }
+        for title, rate in found.items():
+            rates.setdefault(f"{title}: {name}", []).append(rate)
+    print_medians(rates)
 
 
 def time_return(group: Group, is_back: Callable[[str], bool]) -> float:

@@ -170,7 +170,25 @@ impl World {
             config.evict_after = Some(Duration::from_secs(15));
         };
         self.restart(0..size);
+        if size >= 3 && self.mode == PrimaryMode::Majority {
+            // Real disks decide which node is ready first.
+            self.hand_role_to_n1();
+        }
         self
+    }
+
+    /// Replaces the primary until `n1` has that role.
+    pub(super) fn hand_role_to_n1(&mut self) {
+        for _ in 0..5 {
+            let primary = self.primaries()[0];
+            if primary == 0 {
+                return;
+            }
+
+            self.crash(primary);
+            self.until(20, |world| !world.primaries().is_empty());
+            self.restart([primary]);
+        }
     }
 
     /// As after SIGTERM with `--forget-after`.

@@ -247,13 +247,18 @@ impl Item {
                 && has_had(change)
                 && outsider_mark_of(change.origin) == Mark::Missing
         };
-        let Some(deletion) = self.changes.iter().filter(is_purged_early).map(|change| change.version).max() else {
+        let Some(deletion) = self.changes.iter().filter(is_purged_early).max_by_key(|change| change.version) else {
             return;
         };
+        let (deletion, is_marked) = (deletion.version, witness.has_marked(deletion));
 
         for change in self.changes.iter_mut().filter(|change| change.version < deletion) {
-            // The process deletes a value again if it has applied it before.
-            let limit = if witness.has_marked(change) { Limit::StaleFormerMember } else { Limit::WriteOfFormerMember };
+            // The process deletes a value again if it has applied it before, and has not purged behind a gap.
+            let limit = if is_marked && witness.has_marked(change) {
+                Limit::StaleFormerMember
+            } else {
+                Limit::WriteOfFormerMember
+            };
             change.causes.insert(limit);
         }
     }

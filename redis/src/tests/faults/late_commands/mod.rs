@@ -72,20 +72,6 @@ impl World {
         digests.iter().all(|digest| digest.is_ok() && *digest == digests[0])
     }
 
-    /// Replaces the primary until `n1` has that role.
-    fn hand_role_to_n1(&mut self) {
-        for _ in 0..5 {
-            let primary = self.primaries()[0];
-            if primary == 0 {
-                return;
-            }
-
-            self.crash(primary);
-            self.until(20, |world| !world.primaries().is_empty());
-            self.restart([primary]);
-        }
-    }
-
     /// Writes a cart at the primary `n1`, cuts off `side`, and lets `n1` run a deletion that it cannot get confirmed.
     fn strand(&mut self, side: &[usize]) {
         // Real disks decide which node is ready first.
