@@ -112,12 +112,12 @@ fn a_sole_voter_holds_its_replies_once_it_has_voted_for_another_member() {
     // The term of `n1` ends, and `n2` claims the next one.
     world.set_disk(0, Condition::Stands);
     world.act(0, Process::run_command);
-    world.run(SECOND);
+    assert!(world.run_until(10 * SECOND, |world| world.primaries().is_empty()));
     world.set_disk(1, Condition::Works);
     assert!(world.run_until(40 * SECOND, |world| &*world.process(0).unwrap().voter.follower.leader == "n2"));
 
     // A write that it acknowledged alone would be discarded with the unanswered command.
-    assert!(voter(&world).1);
+    assert_eq!(voter(&world), (1, true));
     world.finish();
     assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
 }
