@@ -160,7 +160,7 @@ impl Key {
         self.set_ttl(None)
     }
 
-    /// Deletes the key (`DEL`).
+    /// Deletes the key (`DEL`), also if another member has created it earlier and this node has not received it yet.
     #[must_use = "await it, or `detach` it"]
     pub fn delete(&self) -> PendingWrite {
         PendingWrite::submit(self.node.handle(), Op::Remove { key: self.key.clone() })

@@ -42,6 +42,39 @@ async fn partitioned_increments_add_up_and_expire_with_the_first_ttl() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_later_deletion_ends_keys_that_its_node_has_not_received() {
+    let network = Network::new();
+    let a = joined(network.builder("a")).await;
+    let b = joined(network.builder("b")).await;
+    network.settled().await;
+
+    network.cut_off(&b);
+    sleep(Duration::from_secs(10)).await;
+    b.key("hash").set_field("user", "ada").await.unwrap();
+    b.key("set").insert("ada").await.unwrap();
+    b.key("counter").increment(1).await.unwrap();
+    b.counter("named").add(1).await.unwrap();
+    let mut watch = b.key("counter").watch();
+    assert_eq!(watch.next().await.unwrap(), Some(Value::String(b"1".into())));
+
+    sleep(Duration::from_secs(1)).await;
+    a.key("hash").delete().await.unwrap();
+    http(&a, "DELETE", "/keys/set", "").await;
+    http(&a, "DELETE", "/keys/counter", "").await;
+    http(&a, "DELETE", "/counters/named", "").await;
+
+    network.heal(&b);
+    assert_eq!(watch.next().await.unwrap(), None);
+    network.settled().await;
+    for node in [&a, &b] {
+        for name in ["hash", "set", "counter"] {
+            assert_eq!(node.key(name).value().await.unwrap(), None, "{name}");
+        }
+        assert_eq!(node.counter("named").get(), 1, "a named counter keeps a concurrent addition");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_library_returns_results_and_type_errors() {
     let node = joined(Network::new().builder("a")).await;
     let map = node.map::<String>("m");

@@ -10,8 +10,11 @@
 //! | head of a field | the head's key, `f` timestamp writer 0, and the name as above | the first increment |
 //! | increment of a field | the same, with its own writer for 0 | that writer's total; for a score, added to its base |
 //!
-//! An increment of a field's root has the
-//! root's timestamp and writer 0.
+//! An increment of a field's root has the root's timestamp and writer 0.
+//!
+//! The entry of a head is one microsecond older than the timestamp in its key. That marks a generation which *yields*
+//! to a later root or tombstone of its key. Versions up to 0.2 wrote equal timestamps, and kept a generation that a
+//! later deletion had not seen, so their heads do not yield. They store and forward the mark without interpreting it.
 //!
 //! Numbers in keys have a fixed number of base 32 digits. The parts of a root use the key that a head with the root's
 //! timestamp and writer 0 would have. A key that is not plain text in database 0 is encoded `¦k`, the database, and
@@ -81,6 +84,18 @@ impl GenerationId {
     #[cfg(feature = "alloc")]
     pub(in crate::keyspace) fn head(stamp_us: u64, row_hash: u64) -> Self {
         Self { stamp_us, writer: (row_hash % (1 << (5 * WRITER_DIGITS))).max(1) }
+    }
+
+    /// The timestamp of the entry that starts this generation, if this version has written it.
+    #[cfg(feature = "alloc")]
+    pub(in crate::keyspace) const fn anchor_stamp_us(self) -> u64 {
+        if self.is_root() { self.stamp_us } else { self.stamp_us.saturating_sub(1) }
+    }
+
+    /// Whether the head with an entry of this timestamp yields to later roots and tombstones of its key.
+    #[cfg(feature = "alloc")]
+    pub(in crate::keyspace) fn yields(self, entry_stamp_us: u64) -> bool {
+        self.stamp_us.checked_sub(1) == Some(entry_stamp_us)
     }
 }
 

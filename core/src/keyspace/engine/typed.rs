@@ -145,7 +145,9 @@ impl<S: Product> Engine<S> {
             let deletes = is_deletion(&entry.edit);
             let expires = deadline_us != NO_DEADLINE && !deletes;
             let is_staged_head = self.replica.is_staging() && entry.edit.id.is_head();
-            done.stamp_us = done.stamp_us.max(stamp_us);
+
+            // The entry of a new head is older than its generation, whose timestamp readers see.
+            done.stamp_us = done.stamp_us.max(stamp_us).max(entry.edit.id.generation.stamp_us);
 
             entry.add_ttl(now_us, buffer);
             let accepted = match self.put(&mut entry.edit, now) {
@@ -250,7 +252,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Deletes a batch of generations that have lost against concurrent ones, and does a batch of other upkeep.
+    /// Deletes a batch of generations that have lost against concurrent writes, and does a batch of other upkeep.
     pub(crate) fn run_keyspace_upkeep(&mut self, now: Now) {
         for _ in 0..UPKEEP_BATCH_SIZE {
             let Some(upkeep) = self.replica.store.map.pop_upkeep() else { break };

@@ -11,7 +11,7 @@ mod stage;
 #[cfg(feature = "alloc")]
 pub use heap::PREFETCH_KEYS_MAX;
 #[cfg(feature = "alloc")]
-pub(crate) use heap::{AllOwners, OpenKey, Order, Record, Upkeep, Walk};
+pub(crate) use heap::{AllOwners, Head, OpenKey, Order, Record, Upkeep, Walk};
 pub(crate) use holes::{Anchor, DotSet, Holes};
 pub(crate) use lifetimes::Lifetimes;
 #[cfg(feature = "alloc")]

@@ -3,7 +3,7 @@
 //! A *draft* is a generation with a short deadline, which its writer keeps renewing with a marked override. Reads and
 //! other writes ignore it until an ordinary override publishes it. If the writer fails, it expires on every node.
 
-use super::encoding::{Key, Name, OVERRIDE, encode_value};
+use super::encoding::{Key, Name, OVERRIDE, ROOT, encode_value};
 use super::error::TypeError;
 use super::score::encode_score;
 use super::transaction::Transaction;
@@ -61,12 +61,17 @@ impl<S: Product> Transaction<'_, S> {
                 self.end_generation(key, other);
             }
         }
+
+        // A tombstone ends the earlier generations that are still in flight. The draft itself wins the tie with it.
+        self.push(key, ROOT, None, draft, NO_DEADLINE);
     }
 
     /// Only the newest draft continues. Two that were published concurrently would end each other.
     fn has_draft(&self, key: &OpenKey<'_>, id: GenerationId) -> bool {
         let view = self.view();
-        let is_draft = |head: &Generation| !view.is_expired(head) && view.is_draft(key, head.id, head.deadline_us);
+        let is_draft = |head: &Generation| {
+            !head.is_superseded && !view.is_expired(head) && view.is_draft(key, head.id, head.deadline_us)
+        };
         view.select(key, Anchors::Heads, Class::ExpiredHead, is_draft).into_iter().max() == Some(id)
     }
 

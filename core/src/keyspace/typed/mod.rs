@@ -17,10 +17,13 @@
 //! 4. Each generation expires separately. An expired or empty generation is only hidden, because a later deadline or a
 //!    member may still arrive. A write that starts a generation deletes the expired ones, except that a sorted set
 //!    keeps expired sorted sets: another node may have added members to one and renewed it.
-//! 5. Setting or deleting a key deletes all its heads, and overwrites the root.
+//! 5. Setting or deleting a key deletes all its heads, and overwrites the root. That root or tombstone also
+//!    *supersedes* each earlier head that its writer has not seen: every node that stores both ignores the head, and
+//!    deletes it. Heads that versions up to 0.2 have written are exempt, because their keys may be in use.
 //! 6. Every node frees hidden generations for itself, after a *check-in*: all reachable nodes confirm that they
 //!    store what is about to be purged.
-//! 7. A field is a small key without a deadline. Its increments follow rules 1, 2, 3 and 5.
+//! 7. A field is a small key without a deadline. Its increments follow rules 1, 2 and 3. Setting or removing it
+//!    deletes only the heads that the node has seen.
 
 mod charges;
 mod counters;

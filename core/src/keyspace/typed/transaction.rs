@@ -31,7 +31,7 @@
 //! **A write gets a new timestamp; a deletion *as seen* does not.** A new timestamp exceeds that of the replaced entry
 //! and of every head, so the write wins against all that this node has seen. A deletion as seen has the timestamp of
 //! its entry, and wins only the tie with it. A later write on another node survives it. A head is written only once, so
-//! its deletion simply has the next timestamp.
+//! its deletion simply has the timestamp after that of its generation.
 //!
 //! **A result that depends on the overlay waits for the disk.** A crash can lose staged changes. Each read that uses
 //! one sets `has_read_overlay`, so that the reply is withheld even if the transaction has written nothing.
@@ -231,7 +231,8 @@ impl<'a, S: Product> Transaction<'a, S> {
         self.replace(&self.open(key), Some(Raw::Int(value)), deadline_ms);
     }
 
-    /// Deletes a key, and returns whether it existed. The deletion also beats an older write that is still in flight.
+    /// Deletes a key, and returns whether it existed. The deletion also ends a value of any type that was created
+    /// earlier and is still in flight.
     pub fn delete(&mut self, key: &Key<'_>) -> bool {
         let key = &self.open(key);
         let existed = self.view().resolve(key).is_some();
@@ -358,8 +359,12 @@ impl<'a, S: Product> Transaction<'a, S> {
         }
     }
 
-    /// Deletes the generations of a key that have lost against a newer one, so that they cannot reappear.
+    /// Deletes the generations of a key that have lost against a newer one or a deletion, so that they cannot reappear.
     pub(crate) fn end_losers(&mut self, key: &OpenKey<'_>) {
+        for id in self.view().select(key, Anchors::Heads, Class::ExpiredHead, |head| head.is_superseded) {
+            self.end_generation(key, id);
+        }
+
         let Some(resolved) = self.view().resolve(key) else { return };
         for loser in resolved.losers() {
             self.end_generation(key, loser.id);
@@ -408,7 +413,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         let may_amend = self.has_writes() && distant_ms.is_none() && self.overlay.get(key, (id, OVERRIDE)).is_none();
         if may_amend {
             let anchor = if id.is_root() { ROOT } else { (id, HEAD) };
-            let is_amended = self.overlay.amend_deadline(key, anchor, id.stamp_us, deadline_us);
+            let is_amended = self.overlay.amend_deadline(key, anchor, id.anchor_stamp_us(), deadline_us);
             if is_amended {
                 return;
             }
@@ -460,7 +465,7 @@ impl<'a, S: Product> Transaction<'a, S> {
 
         let id = self.new_head(key);
         let deadline_us = self.clock.deadline_us(deadline_ms);
-        self.push(key, (id, HEAD), Some(value.into()), id.stamp_us, deadline_us);
+        self.push(key, (id, HEAD), Some(value.into()), id.anchor_stamp_us(), deadline_us);
         if self.clock.beyond_ttl_max(deadline_ms).is_some() {
             self.renew(key, id, deadline_ms);
         }

@@ -12,7 +12,7 @@ use super::encoding::{Bytes, HEAD, Key, OVERRIDE, Part, ROOT};
 use super::overlay::{Overlay, Pending};
 use crate::causality::RowId;
 use crate::id::Value;
-use crate::keyspace::map::{NO_DEADLINE, OpenKey, PREFETCH_KEYS_MAX, Record};
+use crate::keyspace::map::{Head, NO_DEADLINE, OpenKey, PREFETCH_KEYS_MAX, Record};
 use crate::keyspace::typed_entry::{BASE64_PREFIX, Class, GenerationId, Kind};
 use crate::replicated::raw::Raw;
 use crate::replicated::{Expiring, Location, LwwMap};
@@ -135,16 +135,29 @@ pub(super) struct Generation {
     pub(super) kind: Kind,
     pub(super) deadline_us: u64,
     pub(super) members: usize,
+    /// See [`GenerationId::yields`].
+    yields: bool,
+    /// Whether a later root or tombstone of the key has ended it, although its head is not deleted yet.
+    pub(super) is_superseded: bool,
 }
 
 impl Generation {
+    #[inline(always)]
+    const fn root(stamp_us: u64, deadline_us: u64) -> Self {
+        let id = GenerationId::root(stamp_us);
+        Self { id, kind: Kind::String, deadline_us, members: 0, yields: false, is_superseded: false }
+    }
+
     /// The generation that a root or head of the overlay starts.
     fn pending(Pending { edit, deadline_us }: Pending<'_>) -> Option<Self> {
         let value = edit.value?;
         if edit.id.is_root() {
-            return Some(Self { id: GenerationId::root(edit.stamp_us), kind: Kind::String, deadline_us, members: 0 });
+            return Some(Self::root(edit.stamp_us, deadline_us));
         }
-        Some(Self { id: edit.id.generation, kind: Kind::of_head(value.start())?, deadline_us, members: 0 })
+
+        let id = edit.id.generation;
+        let kind = Kind::of_head(value.start())?;
+        Some(Self { id, kind, deadline_us, members: 0, yields: id.yields(edit.stamp_us), is_superseded: false })
     }
 }
 
@@ -426,11 +439,11 @@ impl<'a, S: Storage> View<'a, S> {
             && let Some(stamp_us) = self.map.value_stamp_us(at)
         {
             let deadline_us = self.map.root_deadline(at, self.clock.now_us);
-            visit(Generation { id: GenerationId::root(stamp_us), kind: Kind::String, deadline_us, members: 0 });
+            visit(Generation::root(stamp_us, deadline_us));
         }
 
-        self.map.for_each_head(key, class, |head| {
-            visit(Generation { id: head.id, kind: head.kind, deadline_us: head.deadline_us, members: head.members });
+        self.map.for_each_head(key, class, |Head { id, kind, deadline_us, members, yields, is_superseded, .. }| {
+            visit(Generation { id, kind, deadline_us, members, yields, is_superseded });
         });
     }
 
@@ -439,8 +452,12 @@ impl<'a, S: Storage> View<'a, S> {
     fn for_each_overlaid(&self, key: &OpenKey<'_>, anchors: Anchors, class: Class, visit: &mut dyn FnMut(Generation)) {
         let Some((overlay, was_read)) = self.overlay else { return };
 
-        // The overlay can change the deadline and the size of any generation.
+        // The overlay can change the deadline and the size of any generation. The map cannot flag one as superseded
+        // while either its head or the key's root is still in the overlay.
         let mut visit = |mut generation: Generation| {
+            if generation.yields && generation.id.stamp_us < self.root_stamp_us(key) {
+                generation.is_superseded = true;
+            }
             if let Some(renewal) = self.uncommitted(key, generation.id, Class::Override).next() {
                 generation.deadline_us = renewal.deadline_us;
             }
@@ -471,6 +488,14 @@ impl<'a, S: Storage> View<'a, S> {
             if class == Class::EmptyHead {
                 self.uncommitted(key, GenerationId::NONE, class).filter_map(Generation::pending).for_each(visit);
             }
+        }
+    }
+
+    /// The timestamp of a key's root or tombstone; 0 if it has neither.
+    fn root_stamp_us(&self, key: &OpenKey<'_>) -> u64 {
+        match self.overlaid(key, ROOT) {
+            Some(root) => root.edit.stamp_us,
+            None => key.location.root.and_then(|at| self.map.record(at)).map_or(0, |root| root.stamp_us),
         }
     }
 
@@ -527,7 +552,8 @@ impl<'a, S: Storage> View<'a, S> {
         // A renewal in the overlay can bring back a head that has expired in the state.
         self.for_each_generation(key, Anchors::RootAndHeads, Class::ExpiredHead, |generation| {
             let has_members = || generation.members > 0 && !self.is_draft(key, generation.id, generation.deadline_us);
-            let is_visible = !self.is_expired(&generation) && (generation.kind == Kind::String || has_members());
+            let has_ended = generation.is_superseded || self.is_expired(&generation);
+            let is_visible = !has_ended && (generation.kind == Kind::String || has_members());
             if !is_visible {
                 return;
             }

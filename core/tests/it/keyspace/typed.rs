@@ -13,6 +13,7 @@ mod returns;
 mod schedules;
 mod sorted;
 mod transactions;
+mod unseen;
 mod waits;
 
 use rumormill_core::ServiceApi as _;

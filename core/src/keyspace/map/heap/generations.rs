@@ -14,6 +14,10 @@
 //! | is a hidden root | by key | `Hidden` |
 //! | may still arrive | by id | `Waiting` |
 //! | was deleted, replaced or freed | by id | `Hidden` |
+//!
+//! A head that meets a later root or tombstone of its key is *superseded*. It is not hidden, because nodes purge that
+//! tombstone at different times, and their fingerprints would differ. Only readers ignore it, until the engine has
+//! replaced it by a deleted head. The flag outlasts the tombstone, which a full store may evict before that.
 
 extern crate alloc;
 
@@ -27,7 +31,7 @@ use crate::replicated::map::LwwMap;
 use crate::replicated::map::cursor::Location;
 use crate::replicated::map::slot::{Slot, Stored};
 use crate::replicated::raw::Raw;
-use crate::storage::{Buf as _, Index as _, Storage, Texts as _};
+use crate::storage::{Index as _, Storage, Texts as _};
 
 /// What has happened to a generation. It decides whether a hidden one restarts its wait for a check-in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,7 +139,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Removes and returns a head whose key may have generations that lose.
     pub(in crate::keyspace) fn pop_contested(&mut self) -> Option<u32> {
-        self.keyspace_packed_mut()?.contested.pop()
+        self.keyspace_packed_mut()?.contested.pop_last()
     }
 
     /// Makes all later timestamps exceed that of a head.
@@ -288,7 +292,7 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// Counts the key of a generation exactly once if it has a visible anchor, and notes if it has several.
+    /// Counts the key of a generation exactly once if it has a visible anchor, and notes if a generation may lose.
     fn recount(&mut self, generation: u32) {
         let Some(reader) = self.keyspace_reader() else { return };
         let Some(state) = reader.generation(generation) else { return };
@@ -299,22 +303,35 @@ impl<S: Storage> LwwMap<S> {
         let Some(first) = visible.next() else { return };
         let others = Vec::from_iter(visible);
 
+        let root = self.root_of(key);
+        let has_root = root.is_some_and(|root| self.is_visible(root));
+        let root_us = root.and_then(|root| self.written(root)).map_or(0, |(_, stamp_us)| stamp_us);
+
         // A visible root is already counted with the slots.
-        let has_root = self.root_of(key).is_some_and(|root| self.is_visible(root));
-        self.set_counted(first, !has_root);
-        for other in &others {
-            self.set_counted(*other, false);
+        let mut is_key_counted = has_root;
+        let mut is_contested = has_root || !others.is_empty();
+        for head in core::iter::once(first).chain(others) {
+            let is_superseded = self.supersede(head, root_us);
+            self.set_counted(head, !is_key_counted && !is_superseded);
+            is_key_counted |= !is_superseded;
+            is_contested |= is_superseded;
         }
 
-        // If the list is full, the loser stays invisible behind the winner until the key is written again.
-        let is_contested = has_root || !others.is_empty();
-        let limit = self.slots.limit();
-        if is_contested
-            && let Some(packed) = self.keyspace_packed_mut()
-            && packed.contested.len() < limit
-        {
-            packed.contested.push(first_page(first));
+        if is_contested && let Some(packed) = self.keyspace_packed_mut() {
+            packed.contested.insert(first_page(first));
         }
+    }
+
+    /// Flags a generation that yields to a root or tombstone with this timestamp. Returns whether it has the flag.
+    fn supersede(&mut self, generation: u32, root_us: u64) -> bool {
+        let Some(packed) = self.keyspace_packed_mut() else { return false };
+        let is_superseded = packed.edit(generation, |state| {
+            if state.is(Flag::Yields) && state.id().stamp_us < root_us {
+                state.set(Flag::Superseded, true);
+            }
+            state.is(Flag::Superseded)
+        });
+        is_superseded == Some(true)
     }
 
     /// The deadline of a head or an override that has a TTL.

@@ -305,10 +305,12 @@ impl<S: Storage> LwwMap<S> {
 
         // The generation keeps a copy of its type and deadline, so that lookups need not decode records.
         let is_head_or_override = class <= Class::Override;
+        let yields = new.is_some_and(|new| id.generation.yields(new.stamp_us));
         if is_head_or_override {
             packed.edit(generation, |state| {
                 if class == Class::Head {
                     state.kind = value.and_then(|value| Kind::of_head(value.start()));
+                    state.set(Flag::Yields, yields);
                 } else {
                     state.set(Flag::HasOverride, value.is_some());
                 }
@@ -330,7 +332,7 @@ impl<S: Storage> LwwMap<S> {
         if class == Class::Head
             && let Some(head) = new
         {
-            self.note_head(head.stamp_us);
+            self.note_head(if yields { id.generation.stamp_us } else { head.stamp_us });
         }
 
         // A new value for a visible field or counter part changes nothing else.

@@ -1,7 +1,7 @@
 //! Reads packed entries and raw values, and encodes them for the wire, the log and the text API.
 
 use super::lookup::OpenKey;
-use super::packed::{Generation, Parts, Record, first_page};
+use super::packed::{Flag, Generation, Parts, Record, first_page};
 use crate::causality::{Dot, RowId};
 use crate::id::Value;
 use crate::keyspace::map::stage::Stage;
@@ -40,6 +40,10 @@ pub(crate) struct Head {
     pub(crate) deadline_us: u64,
     /// A field counts once for its root and for each of its heads.
     pub(crate) members: usize,
+    /// See [`GenerationId::yields`].
+    pub(crate) yields: bool,
+    /// Whether the map has stored a later root or tombstone to which it yields.
+    pub(crate) is_superseded: bool,
 }
 
 impl<S: Storage> LwwMap<S> {
@@ -76,7 +80,8 @@ impl<S: Storage> LwwMap<S> {
         let includes_hidden = class > Class::Head;
         let mut visit = |generation, state: &Generation<_>| {
             let Some(kind) = state.kind else { return };
-            if includes_hidden || !state.is_hidden() {
+            let is_superseded = state.is(Flag::Superseded);
+            if includes_hidden || !(state.is_hidden() || is_superseded) {
                 let members = state.share.members as usize;
                 visit(Head {
                     at: first_page(generation),
@@ -84,6 +89,8 @@ impl<S: Storage> LwwMap<S> {
                     kind,
                     deadline_us: state.deadline_us,
                     members,
+                    yields: state.is(Flag::Yields),
+                    is_superseded,
                 });
             }
         };

@@ -18,7 +18,9 @@ const PAIRS: &[(&str, &str, &str, &str)] = &[
     ("", "set k 5", "incr k 1", "6"),
     ("", "set k a", "incr k 1", "1"),
     ("incr k 10", "del k", "incr k 1", "-"),
-    ("", "incr k 1", "del k", "1"),
+    ("", "incr k 1", "del k", "-"),
+    ("", "del k", "incr k 1", "1"),
+    ("", "incr k 1", "del k; incr k 2", "2"),
     ("incr k 10 & expire k 400", "", "incr k 1", "-"),
     ("set k a", "expire k 90000", "expire k 400", "-"),
     ("set k a", "expire k 400", "expire k 90000", "a expires"),
@@ -36,7 +38,13 @@ const PAIRS: &[(&str, &str, &str, &str)] = &[
     ("", "hset k f b g b", "hset k f c h c", "{f=c,g=b,h=c}"),
     ("hset k f a", "del k", "hset k g b", "-"),
     ("sadd k a", "del k", "sadd k b", "-"),
-    ("", "sadd k a", "del k", "[a]"),
+    ("", "sadd k a", "del k", "-"),
+    ("", "hset k f a", "del k", "-"),
+    ("", "del k", "hset k f a", "{f=a}"),
+    ("", "hset k f a", "del k & hset k g b", "{g=b}"),
+    ("hset j g b", "hset k f a", "rename j k & del j", "{g=b}"),
+    ("hset k f a", "del k; hset k g b", "del k", "-"),
+    ("", "hset k f a", "set k a; expire k 0", "-"),
     ("", "sadd k a", "hset k f b", "{f=b}"),
     ("", "hset k f b", "set k a", "a"),
     // The loser is deleted, so it does not reappear when the winner expires.
@@ -75,7 +83,7 @@ const PAIRS: &[(&str, &str, &str, &str)] = &[
     // The first node sees the key expire and creates it again.
     ("zadd k a 1 & expire k 400", "wait; zadd k c 3", "zadd k b 2 & expire k 90000", "<a=1,b=2,c=3>"),
     ("zadd k a 1", "del k", "zadd k b 2", "-"),
-    ("", "zadd k a 1", "del k", "<a=1>"),
+    ("", "zadd k a 1", "del k", "-"),
 ];
 
 #[test]

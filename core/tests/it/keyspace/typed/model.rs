@@ -345,7 +345,7 @@ fn compare_rankings(tx: &mut Transaction<'_, Heap>, model: &Model) {
     }
 }
 
-fn base32(number: u64, digits: u32) -> String {
+pub(super) fn base32(number: u64, digits: u32) -> String {
     (0..digits).rev().filter_map(|place| char::from_digit((number >> (5 * place)) as u32 & 31, 32)).collect()
 }
 

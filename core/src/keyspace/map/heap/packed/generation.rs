@@ -45,6 +45,10 @@ pub(crate) enum Flag {
     /// It stands for its key in the number of keys.
     Counted = 8,
     HasOverride = 16,
+    /// Its head yields to later roots and tombstones: see [`GenerationId::yields`].
+    Yields = 32,
+    /// It has met such an entry. Readers ignore it, and the engine is about to delete its head.
+    Superseded = 64,
 }
 
 /// The bits of `flags` that have the [`Listing`].

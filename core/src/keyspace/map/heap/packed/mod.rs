@@ -106,8 +106,9 @@ pub(crate) struct Packed<H> {
     pub(super) tombstones_added: u64,
     /// The number of keys in each database that have no visible root.
     pub(super) keys: [u32; DATABASES],
-    /// Heads whose key has had several visible generations since it was last checked for losers.
-    pub(super) contested: Vec<u32>,
+    /// Heads whose key has had a superseded generation, or several visible ones, since it was last checked for losers.
+    /// There is at most one for each number of a generation.
+    pub(super) contested: BTreeSet<u32>,
 }
 
 impl<H> Packed<H> {
@@ -131,7 +132,7 @@ impl<H> Packed<H> {
             totals: PackedTotals::NONE,
             tombstones_added: 0,
             keys: [0; DATABASES],
-            contested: Vec::new(),
+            contested: BTreeSet::new(),
         }
     }
 
