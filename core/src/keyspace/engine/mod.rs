@@ -187,6 +187,7 @@ impl<S: Product> Context<'_, S> {
         if has_changed {
             self.restart_check_in();
             self.sort_wall_clocks();
+            self.save_clocks();
             self.state.resync.wake(self.now);
         }
     }

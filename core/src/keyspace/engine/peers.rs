@@ -182,6 +182,12 @@ impl Peer {
         }
     }
 
+    /// Whether the peer's process had started at this time, according to its wall clock then. That is always true of
+    /// one that counts its starts.
+    pub(super) fn has_started_by(&self, wall_us: u64) -> bool {
+        self.incarnation.is_some_and(|started_us| started_us <= wall_us)
+    }
+
     /// Whether an inquiry should ask the peer. One that departs may never catch up, and so never confirm a check-in.
     pub(super) fn answers_inquiries(&self) -> bool {
         let is_departing = self.received_handover.is_some();

@@ -4,9 +4,13 @@
 //! wall clocks, first with this node's own. If the peers' clocks then show a shorter downtime, the uptime is set back,
 //! so that a wrong clock lets values expire late rather than early. It is set forward only if this node's clock has
 //! gone back, and two peers agree.
+//!
+//! A value that expires early here is freed, and then counts as deleted on all members. Nodes that restart with fast
+//! clocks must therefore not confirm each other's downtime. If any peer has *kept running* since the clocks were saved,
+//! only the clocks of such peers count. A peer's start is its incarnation, which the programs take from the wall clock.
 
-use super::peers::Renewals;
-use super::wall_clocks::{CLOCK_TOLERANCE_US, wall_at};
+use super::peers::{Peer, Renewals};
+use super::wall_clocks::{CLOCK_TOLERANCE_US, offset_us, wall_at};
 use super::{Context, Engine, NEVER};
 use crate::id::{NodeIndex, Value};
 use crate::journal::{Clock, Clocks};
@@ -25,7 +29,8 @@ const RENEWALS_TIMEOUT_MS: u64 = 2_000;
 /// It repeats its request at this interval, because its connections may have ended. Once it has caught up with all
 /// peers that have answered, it stops waiting instead.
 const RENEWALS_RETRY_INTERVAL_MS: u64 = 200;
-/// If the first peer's clock contradicts the downtime, the node waits this long for a second one.
+/// The node waits this long for more peers if the first one contradicts the downtime, or if none that confirms it has
+/// kept running.
 const SECOND_OPINION_TIMEOUT_MS: u64 = 2_000;
 
 /// A resumed node's wait for the renewals that it has missed.
@@ -58,8 +63,10 @@ pub(super) struct Uptime {
     /// The cluster's clock from the log, if both this node and a peer have confirmed it. It stays in the log until a
     /// second peer is heard, because the median of two clocks can be the wrong one.
     confirmed: Option<Clock>,
-    /// When the first peer's clock decides, if no other peer is heard.
+    /// When the clocks that are known decide, if no other peer is heard.
     disputed_until: Option<Instant>,
+    /// The offsets of this node's wall clock and of the cluster's, when one of them has last stepped.
+    stepped_offsets: [i64; 2],
     /// The end of the last suspension.
     resumed_at: Option<Instant>,
     renewals: Option<RenewalWait>,
@@ -122,10 +129,36 @@ impl<S: Product> Context<'_, S> {
             Uptime { base_at: self.now, base_us, unverified, unmeasured, advanced_at: self.now, ..Uptime::default() };
         self.set_map_time();
 
-        let map = &mut self.replica.store.map;
-        map.rewind(&self.replica.causality, |_| {});
-        self.state.uptime.has_doubtful_deadlines =
-            unverified.is_some() && map.hidden() + map.queued(Stage::Expiring) > 0;
+        self.replica.store.map.rewind(&self.replica.causality, |_| {});
+        self.state.uptime.has_doubtful_deadlines = unverified.is_some() && self.has_deadlines();
+    }
+
+    fn has_deadlines(&self) -> bool {
+        let map = &self.replica.store.map;
+        map.hidden() + map.queued(Stage::Expiring) > 0
+    }
+
+    /// Saves the clocks, which every batch records. The next downtime then starts after a step of a clock or the start
+    /// of a peer, even if this node is idle.
+    pub(super) fn save_clocks(&mut self) {
+        if self.has_deadlines()
+            && let Some(journal) = &mut self.journal
+        {
+            journal.expedite(self.now);
+        }
+    }
+
+    #[inline]
+    fn save_clocks_after_step(&mut self, wall_us: u64) {
+        let median_us = self.state.wall_clocks.median_us(Some(wall_us), self.now).unwrap_or(wall_us);
+        let offsets = [wall_us, median_us].map(|clock_us| offset_us(clock_us, self.now));
+
+        let known = &mut self.state.uptime.stepped_offsets;
+        let has_stepped = known.iter().zip(offsets).any(|(known, offset)| known.abs_diff(offset) > CLOCK_TOLERANCE_US);
+        if has_stepped {
+            *known = offsets;
+            self.save_clocks();
+        }
     }
 
     /// Checks the downtime against the peers' wall clocks. If it was overestimated, sets the uptime back, which can
@@ -141,18 +174,30 @@ impl<S: Product> Context<'_, S> {
 
         // The peer with the latest clock shows the longest downtime, and the one with the earliest clock the shortest.
         let running_us = self.now.as_micros().saturating_sub(uptime.base_at.as_micros());
-        let estimate = |offset: &i64| {
-            let by_peer = uptime_by_wall(cluster, wall_at(*offset, self.now))?;
-            Some(by_peer.max(cluster.anchor_uptime_us.saturating_add(running_us)))
+        let without_downtime_us = cluster.anchor_uptime_us.saturating_add(running_us);
+        let estimate =
+            |offset: &i64| Some(uptime_by_wall(cluster, wall_at(*offset, self.now))?.max(without_downtime_us));
+
+        // A peer that has kept running expires the values itself, so it is safe to count too little beside it.
+        let peers = self.state.peers.all();
+        let has_kept_running =
+            |peer: &&Peer| peer.has_started_by(cluster.anchor_wall_us.saturating_add(CLOCK_TOLERANCE_US));
+        let latest_running = peers.iter().filter(has_kept_running).filter_map(|peer| peer.wall_offset_us).max();
+        let longest_us = match &latest_running {
+            Some(offset) => estimate(offset).or(Some(without_downtime_us)),
+            None => estimate(latest),
         };
+
         let now_us = uptime.at(self.now);
-        let longest_us = estimate(latest);
         let is_confirmed = longest_us.is_some_and(|longest_us| now_us <= longest_us.saturating_add(CLOCK_TOLERANCE_US));
         let may_jump = uptime.unmeasured == Some(self.replica.sum().vector) && self.replica.staged() == 0;
         let later_us = offsets.first().and_then(estimate).filter(|shortest_us| may_jump && *shortest_us > now_us);
 
         let is_disputed = !is_confirmed || later_us.is_some();
-        if is_disputed && needs_second_opinion {
+        let shortens_deadlines =
+            uptime.has_doubtful_deadlines && now_us > without_downtime_us.saturating_add(CLOCK_TOLERANCE_US);
+        let may_miss_running_peer = latest_running.is_none() && offsets.len() < peers.len();
+        if (is_disputed && needs_second_opinion) || (shortens_deadlines && may_miss_running_peer) {
             let until = *uptime.disputed_until.get_or_insert(self.now.plus_ms(SECOND_OPINION_TIMEOUT_MS));
             if self.now < until {
                 return false;
@@ -173,6 +218,7 @@ impl<S: Product> Context<'_, S> {
         } else if !is_confirmed && let Some(longest_us) = longest_us {
             self.rewind_uptime(longest_us);
         }
+        self.save_clocks();
         true
     }
 
@@ -281,6 +327,7 @@ impl<S: Product> Engine<S> {
         cx.set_map_time();
         if let Some(wall_us) = now.wall_us {
             cx.correct_wall_clock(wall_us, max_ahead_us);
+            cx.save_clocks_after_step(wall_us);
         }
         let uptime = &mut cx.state.uptime;
         let before = core::mem::replace(&mut uptime.advanced_at, now.at);

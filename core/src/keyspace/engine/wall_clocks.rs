@@ -16,7 +16,7 @@ const STALE_MS: u64 = 500;
 const ASK_INTERVAL_MS: u64 = 5_000;
 
 /// The *offset* of a wall clock is its distance from this node's monotonic clock, in microseconds.
-fn offset_us(wall_us: u64, at: Instant) -> i64 {
+pub(super) fn offset_us(wall_us: u64, at: Instant) -> i64 {
     wall_us.wrapping_sub(at.as_micros()).cast_signed()
 }
 

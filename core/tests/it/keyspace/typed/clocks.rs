@@ -184,6 +184,111 @@ fn a_node_that_is_ahead_counts_its_downtime_after_a_run_with_only_one_peer() {
     }
 }
 
+const LOCK_TTL_MS: u64 = 1_800_000;
+const FAST_US: i64 = 7_200_000_000;
+
+/// A cluster in which every node stores a lock, and the time at which that expires.
+fn cluster_with_lock(strategy: Strategy, nodes: usize, seed: u64) -> (Sim, u64) {
+    let mut sim = Sim::start(Setup { nodes: vec![options(strategy, 100); nodes], seed, ..Setup::default() });
+    sim.has_timed_incarnations = true;
+    sim.warm_up();
+
+    let deadline_us = sim.now_us() + LOCK_TTL_MS * 1_000;
+    sim.send(0, &format!("set lock ada {LOCK_TTL_MS}"));
+    sim.run_for_ms(5_000);
+    (sim, deadline_us)
+}
+
+/// Restarts nodes together, after 20 s and with clocks that are this far ahead.
+fn restart_ahead(sim: &mut Sim, nodes: &[usize], ahead_us: i64) {
+    for &at in nodes {
+        sim.crash(at);
+        sim.set_clock(at, Some(ahead_us));
+    }
+    sim.run_for_ms(20_000);
+    for &at in nodes {
+        sim.restart(at);
+    }
+    sim.run_for_ms(10_000);
+}
+
+/// Every node keeps the lock until its deadline, and none for more than `late_ms` beyond it.
+fn assert_lock_lasts(sim: &mut Sim, deadline_us: u64, late_ms: u64, context: &str) {
+    sim.run_until(deadline_us - 100_000);
+    sim.assert_shown("lock", "ada expires", context);
+    sim.run_for_ms(200 + late_ms);
+    sim.assert_shown("lock", "-", context);
+}
+
+#[test]
+fn one_running_member_outweighs_all_that_restart_with_fast_clocks() {
+    for (strategy, seed) in each_strategy_with(seeds(6)) {
+        let nodes = [3, 5][seed as usize % 2];
+        let (mut sim, deadline_us) = cluster_with_lock(strategy, nodes, seed);
+        let running = seed as usize % nodes;
+
+        restart_ahead(&mut sim, &Vec::from_iter((0..nodes).filter(|at| *at != running)), FAST_US);
+
+        assert_lock_lasts(&mut sim, deadline_us, 0, &format!("{strategy:?}, seed {seed}"));
+    }
+}
+
+#[test]
+fn a_running_member_whose_clock_is_behind_confirms_no_downtime() {
+    let (mut sim, deadline_us) = cluster_with_lock(Strategy::Rumor, 3, 1);
+    restart_ahead(&mut sim, &[1, 2], FAST_US);
+
+    // The median is now fast, so the clock of node 0 precedes the time that the others have saved.
+    restart_ahead(&mut sim, &[1, 2], 2 * FAST_US);
+
+    assert_lock_lasts(&mut sim, deadline_us, 20_000, "the second downtime may not count");
+}
+
+#[test]
+fn a_member_that_has_restarted_earlier_counts_as_running() {
+    let (mut sim, deadline_us) = cluster_with_lock(Strategy::Rumor, 3, 1);
+    restart_ahead(&mut sim, &[0], 0);
+
+    restart_ahead(&mut sim, &[1, 2], FAST_US);
+
+    assert_lock_lasts(&mut sim, deadline_us, 0, "");
+}
+
+#[test]
+fn a_rolling_restart_with_fast_clocks_keeps_a_deadline() {
+    for (strategy, jumps_before) in each_strategy_with([false, true]) {
+        let (mut sim, deadline_us) = cluster_with_lock(strategy, 3, 1);
+        if jumps_before {
+            (0..3).for_each(|at| sim.set_clock(at, Some(FAST_US)));
+            sim.run_for_ms(2_000);
+        }
+
+        for at in 0..3 {
+            restart_ahead(&mut sim, &[at], FAST_US);
+        }
+
+        assert_lock_lasts(&mut sim, deadline_us, 0, &format!("{strategy:?}, {jumps_before}"));
+    }
+}
+
+#[test]
+fn members_that_all_restart_count_their_downtime_even_if_one_stays_down() {
+    for restarted in [&[0, 1, 2][..], &[0, 1]] {
+        let (mut sim, deadline_us) = cluster_with_lock(Strategy::Rumor, 3, 1);
+        sim.crash(2);
+
+        restart_ahead(&mut sim, restarted, 0);
+
+        sim.send(0, "set later x");
+        sim.run_for_ms(1_000);
+        assert_eq!(sim.show(1, "later"), "x");
+        sim.run_until(deadline_us - 100_000);
+        assert_eq!(sim.show(1, "lock"), "ada expires");
+        sim.run_for_ms(200);
+        assert_eq!(sim.show(1, "lock"), "-");
+    }
+}
+
 #[test]
 fn an_expired_key_does_not_return_after_a_restart_with_an_earlier_clock() {
     for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
