@@ -146,6 +146,11 @@ impl Joiner {
         joiner
     }
 
+    /// The last member of a cluster is still that cluster after a restart, whichever seeds it lists.
+    pub(super) fn resuming(self, has_joined: bool) -> Self {
+        Self { has_joined, ..self }
+    }
+
     pub(super) fn add(&mut self, Target { name, host }: Target, origin: Origin) {
         // A seed that has left the cluster gives way to a new one.
         if self.seeds.len() >= SEEDS_MAX
@@ -177,7 +182,7 @@ impl Joiner {
         }
     }
 
-    /// Whether this process has been in a cluster with other members.
+    /// Whether this node has been in its cluster with other members.
     pub(super) fn has_joined(&self) -> bool {
         self.has_joined
     }

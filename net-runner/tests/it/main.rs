@@ -19,6 +19,7 @@ mod named;
 mod one_server;
 mod operations;
 mod proxies;
+mod recovery;
 mod redis_clients;
 mod redis_limits;
 mod requests;
