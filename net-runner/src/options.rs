@@ -542,6 +542,15 @@ impl ServiceOptions {
     }
 }
 
+/// The options that the core of a node has by default.
+pub(crate) fn default_core() -> Result<rumormill_core::Options, String> {
+    let command = ServiceOptions::command().mut_args(|arg| arg.env(None));
+    let matches =
+        command.try_get_matches_from(["rumormill-net", "--name=unused"]).map_err(|error| error.to_string())?;
+    let options = ServiceOptions::from_arg_matches(&matches).map_err(|error| error.to_string())?;
+    Ok(options.core.of_node_that_asks().0)
+}
+
 fn command() -> Command {
     // The flattened options would otherwise supply their own program description.
     let command = ServiceOptions::command().name("rumormill-net").about(ABOUT).long_about(ABOUT).after_help(MORE);

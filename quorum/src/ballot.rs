@@ -191,6 +191,9 @@ pub struct Standing {
     pub is_incomplete: bool,
     #[serde(rename = "disk_full", skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_full: bool,
+    /// The seconds that the member's latest sync has taken, or 0 for an ordinary time.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub sync_s: u64,
     /// While the member reaches no primary: the term and the id of the latest round that its process has confirmed.
     pub confirmed: Option<(u64, u64)>,
     /// The latest term of which the member's data has a round.
@@ -202,6 +205,11 @@ pub struct Standing {
     /// the member's first step of the election.
     #[serde(rename = "transient")]
     pub is_transient: Option<bool>,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Standing {

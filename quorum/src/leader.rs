@@ -30,6 +30,8 @@ use crate::wire::{Answer, Request, Round, Rows, frontiers, push};
 
 /// A term ends after this long without progress.
 pub(crate) const STALL_TIMEOUT_US: u64 = 4_000_000;
+/// Slow disks extend that time by this many syncs. A vote or a ceiling takes two, and may wait for two earlier ones.
+pub(crate) const SYNCS_PER_STEP: u64 = 4;
 /// Each unconfirmed change extends that time up to a limit, because members merge a transaction in one step.
 const EXTENSION_PER_CHANGE_US: u64 = 100;
 const EXTENSION_MAX_US: u64 = 30_000_000;
@@ -344,8 +346,10 @@ impl<R> Leader<R> {
             return true;
         }
 
-        if record.ceiling_us < clock_us.saturating_add(CEILING_MARGIN_US / 2) {
-            record.ceiling_us = clock_us.saturating_add(CEILING_MARGIN_US);
+        // Slow disks would otherwise confirm each ceiling only after the clock has passed it.
+        let margin_us = CEILING_MARGIN_US + 2 * SYNCS_PER_STEP * self.roster.sync_us;
+        if record.ceiling_us < clock_us.saturating_add(margin_us / 2) {
+            record.ceiling_us = clock_us.saturating_add(margin_us);
             self.is_urgent = true;
         }
         clock_us.saturating_add(COMMAND_STAMPS) <= self.ceiling_us
@@ -588,6 +592,11 @@ impl<R> Leader<R> {
 
     /// Fails if no quorum has answered, or a waiting write has made no progress, for too long. Updates `extension_us`.
     fn check_progress(&mut self, voters: &Voters, member: &Member<Heap>, now: u64) -> Result<(), &'static str> {
+        // A sole member waits for its disk, because no other could do better.
+        if self.roster.members.len() == 1 && voters.names().all(|name| self.roster.members.contains(name)) {
+            return Ok(());
+        }
+
         // The id of a request is also the time at which it was sent.
         let silent_since = self.reached(voters, |_, answer| answer.heard);
 
@@ -599,7 +608,7 @@ impl<R> Leader<R> {
         // value that takes longer than the timeout to send would end every term.
         let earliest = self.started_at.max(self.transmitted_at);
         let stalled_since = silent_since.min(unconfirmed_since).max(earliest);
-        let deadline = stalled_since + STALL_TIMEOUT_US;
+        let deadline = stalled_since + STALL_TIMEOUT_US + SYNCS_PER_STEP * self.roster.sync_us;
 
         let unconfirmed = member.latest_change().saturating_sub(self.window.confirmed());
         let extension_us = if self.confirmed_id > 0 { unconfirmed.saturating_mul(EXTENSION_PER_CHANGE_US) } else { 0 };

@@ -80,7 +80,7 @@ pub(crate) enum Rule {
     /// In mode `majority`, a primary withdraws as soon as no quorum follows it, so that its clients go to a successor.
     CheckQuorum,
     /// The first voters need the votes of all members. A node that may have lost its data makes no claim while it is
-    /// alone, or more of its seeds are silent than it reaches members. It would found a second cluster.
+    /// alone, or one of its seeds is silent. It would found a second cluster.
     Bootstrap,
     /// The voters are dissolved when an operator has removed their quorum, one of two has left, or no member has the
     /// mode `majority` any more, because they could never change again. A partition never dissolves them.

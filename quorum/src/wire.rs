@@ -41,6 +41,10 @@ pub(crate) enum Body {
     /// The sender has received gossip from a later line, or is fetching the data of its own.
     WantSeal,
     Ask(Ask),
+    /// An operator asks the primary of this term to hand over.
+    StepAside {
+        term: u64,
+    },
     /// A quorum of `line` stores the changes of the ask with this id.
     Confirmed {
         id: u64,

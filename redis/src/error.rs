@@ -130,7 +130,7 @@ impl Error {
         let code = match why {
             NotReady::Joining(_) | NotReady::TooFewMembers { .. } | NotReady::Behind => "LOADING",
             NotReady::Left { .. } | NotReady::Replaced => "MASTERDOWN",
-            NotReady::DiskFull => "MISCONF",
+            NotReady::DiskFull | NotReady::DirectoryDeleted => "MISCONF",
             NotReady::MissingEntries => "OOM",
             NotReady::Stopping | NotReady::Unresponsive | NotReady::Application | NotReady::NotVoting(_) => "READONLY",
         };

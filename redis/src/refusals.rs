@@ -32,9 +32,10 @@ const REFUSALS: &[(&str, &str)] = &[
     ("bzpopmin bzpopmax bzmpop", "blocking commands are not implemented. Poll with ZPOPMIN or ZPOPMAX"),
     ("sentinel", "this is the data port. Use --redis-primary, and the address of --redis-sentinel"),
     (
-        "cluster readonly readwrite asking replicaof slaveof failover sync psync replconf",
-        "every node stores all keys and accepts writes. Connect to any node as to a standalone server",
+        "cluster readonly readwrite asking replicaof slaveof sync psync replconf",
+        "every node stores all keys and serves all clients. Connect to any node as to a standalone server",
     ),
+    ("failover", "use `rumormill-net ctl failover`, or SENTINEL FAILOVER on the port of --redis-sentinel"),
     (
         "dump restore migrate save bgsave bgrewriteaof lastsave",
         "the formats of Redis are not implemented. Use `rumormill-net ctl export` and `ctl import`",

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use rumormill_cluster::front_end::access::{TokenHash, hash};
+use rumormill_cluster::front_end::access::{InForce, Role, TokenHash, hash};
 use rumormill_cluster::front_end::{Ballot, Endpoint, Primary, Stream, deadline_after};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
@@ -340,6 +340,17 @@ impl<'s> Sentinel<'s> {
         Ok(())
     }
 
+    /// As in Sentinel, the reply only says that the failover has started.
+    fn fail_over(&mut self) -> Result {
+        let role = |tokens: &InForce| self.token.and_then(|token| tokens.borrow().role(&token));
+        if self.shared.config.tokens.as_ref().is_some_and(|tokens| role(tokens) < Some(Role::Admin)) {
+            return Err(Error::fixed("NOPERM SENTINEL FAILOVER needs a token for admin"));
+        }
+        self.shared.handle.start_failover().map_err(|why| Error::new(format!("NOGOODSLAVE {why}")))?;
+        self.out.ok();
+        Ok(())
+    }
+
     fn sentinel(&mut self, args: Args<'_>) -> Result {
         let is_ours = args.get(2) == self.master_name().as_bytes();
         match (Keyword::new(args.get(1)).bytes(), args.len(), self.last_primary()) {
@@ -357,7 +368,7 @@ impl<'s> Sentinel<'s> {
                 return Err(Error::fixed("IDONTKNOW this node has not reached a primary yet; ask another node"));
             }
             (b"get-master-addr-by-name", 3, _) => self.out.null_array(),
-            (b"master" | b"replicas" | b"slaves" | b"sentinels" | b"ckquorum", 3, _) if !is_ours => {
+            (b"master" | b"replicas" | b"slaves" | b"sentinels" | b"ckquorum" | b"failover", 3, _) if !is_ours => {
                 return Err(Error::new(format!("ERR No such master with that name. Use {}", self.master_name())));
             }
             (b"master", 3, Some(primary)) => self.append_master(&primary),
@@ -370,13 +381,13 @@ impl<'s> Sentinel<'s> {
             // Predis reads from any node that `SLAVES` lists, and fails because `ROLE` is forwarded to the primary.
             (b"replicas" | b"slaves", 3, _) => self.out.array(0),
             (b"sentinels", 3, _) => self.append_instances(&self.other_sentinels(), "sentinel", &[]),
+            (b"failover", 3, _) => self.fail_over()?,
             (b"ckquorum", 3, _) if self.primary().is_some() => {
                 self.out.status(format!("OK {} usable Sentinels", self.other_sentinels().len() + 1).as_bytes());
             }
             (b"ckquorum", 3, _) => return Err(Error::fixed("NOQUORUM this node cannot reach a primary")),
             _ => {
-                let supported =
-                    "SENTINEL CKQUORUM, GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, REPLICAS, SLAVES and SENTINELS";
+                let supported = "SENTINEL CKQUORUM, FAILOVER, GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, REPLICAS, SLAVES and SENTINELS";
                 return Err(unknown_subcommand(args, supported));
             }
         }

@@ -29,6 +29,7 @@
 //! |---|---|
 //! | `directory` | a node's directory: name, lock, creation of the log file |
 //! | `log` | the sequence of records in one file |
+//! | `salvage` | the intact records of a log that may be damaged, without changing it |
 //! | `fragment` | the on-disk format of a record |
 //! | `segments` | the mapping from log positions to file offsets |
 //! | `front` | the file's first page: node id, version, seals |
@@ -49,6 +50,7 @@ pub mod node;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod path;
+mod salvage;
 mod segments;
 #[doc(hidden)]
 pub mod sync;
@@ -57,3 +59,4 @@ pub mod sync;
 mod tests;
 
 pub use directory::{AppendError, Directory, LogFile, OpenError, ReadError};
+pub use salvage::Salvage;

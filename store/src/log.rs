@@ -14,7 +14,7 @@ use std::sync::Arc;
 use crate::AppendError;
 use crate::disk::{self, Disk};
 use crate::fragment::{self, Fragment, HEAD, Head, SEGMENT};
-use crate::front::{self, FrontError, Seal, SealSlot};
+use crate::front::{self, Front, FrontError, Seal, SealSlot};
 use crate::segments::Segments;
 
 /// Why a log cannot be read.
@@ -56,35 +56,35 @@ fn failed(action: &str, cause: &dyn Display) -> AppendError {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct RecordInfo {
-    number: u64,
+pub(crate) struct RecordInfo {
+    pub(crate) number: u64,
     /// The oldest record that is still needed once this one is durable.
-    oldest_needed: u64,
+    pub(crate) oldest_needed: u64,
     /// Where the record starts.
     place: u64,
 }
 
 /// Reads records sequentially.
-struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     disk: &'a dyn Disk,
     segments: &'a Segments,
     key: u32,
     /// The start of the next record, or of the padding before it.
-    place: u64,
+    pub(crate) place: u64,
     /// The cached segment and its place.
     segment: Vec<u8>,
     segment_place: Option<u64>,
     /// The bytes of the last record.
-    record: Vec<u8>,
+    pub(crate) record: Vec<u8>,
 }
 
 impl<'a> Reader<'a> {
-    fn new(disk: &'a dyn Disk, segments: &'a Segments, key: u32, place: u64) -> Reader<'a> {
+    pub(crate) fn new(disk: &'a dyn Disk, segments: &'a Segments, key: u32, place: u64) -> Reader<'a> {
         Reader { disk, segments, key, place, segment: Vec::new(), segment_place: None, record: Vec::new() }
     }
 
     /// Returns the bytes from `place` to the end of its segment, or nothing if the segment does not exist.
-    fn read_rest_of_segment(&mut self, place: u64) -> io::Result<&[u8]> {
+    pub(crate) fn read_rest_of_segment(&mut self, place: u64) -> io::Result<&[u8]> {
         let segment_place = place - place % SEGMENT;
         if self.segment_place != Some(segment_place) {
             let Some(offset) = self.segments.offset_of(segment_place) else { return Ok(&[]) };
@@ -112,7 +112,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the next record into `self.record`. Returns `None`, without advancing, if no complete record follows.
-    fn next(&mut self) -> io::Result<Option<RecordInfo>> {
+    pub(crate) fn next(&mut self) -> io::Result<Option<RecordInfo>> {
         let mut record = std::mem::take(&mut self.record);
         record.clear();
 
@@ -181,21 +181,10 @@ impl Log {
 
     /// Opens and verifies a log. A refused log is left unchanged.
     pub(crate) fn open(disk: Arc<dyn Disk>, node: &str) -> Result<Log, Refusal> {
-        if disk.len()? < front::LEN as u64 {
-            return Err(damaged("the file is truncated"));
+        let front = read_front(&*disk)?;
+        if front.node != node {
+            return Err(Refusal::Foreign(front.node));
         }
-
-        let mut page = [0; front::LEN];
-        disk.read(0, &mut page)?;
-        let front = match front::read(&page) {
-            Ok(front) if front.node == node => front,
-            Ok(front) => return Err(Refusal::Foreign(front.node)),
-            Err(FrontError::Version(version)) => return Err(Refusal::Version(version)),
-            Err(FrontError::Magic) => return Err(damaged("the file is not a rumormill log")),
-            Err(FrontError::Checksum | FrontError::Seals) => {
-                return Err(damaged("the first page of the file is corrupt"));
-            }
-        };
 
         let segments = Segments::scan(&*disk)?;
         let mut reader = Reader::new(&*disk, &segments, front.key, front.seal.place);
@@ -357,6 +346,20 @@ impl Log {
             self.seal_slot = slot;
         }
     }
+}
+
+pub(crate) fn read_front(disk: &dyn Disk) -> Result<Front, Refusal> {
+    if disk.len()? < front::LEN as u64 {
+        return Err(damaged("the file is truncated"));
+    }
+
+    let mut page = [0; front::LEN];
+    disk.read(0, &mut page)?;
+    front::read(&page).map_err(|error| match error {
+        FrontError::Version(version) => Refusal::Version(version),
+        FrontError::Magic => damaged("the file is not a rumormill log"),
+        FrontError::Checksum | FrontError::Seals => damaged("the first page of the file is corrupt"),
+    })
 }
 
 /// Returns the last complete record and its end. The reader must be positioned at record `sealed`, or at the first one.

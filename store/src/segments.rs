@@ -60,6 +60,11 @@ impl Segments {
         Ok(segments)
     }
 
+    /// The start of each segment, in order.
+    pub(crate) fn places(&self) -> impl Iterator<Item = u64> {
+        self.used.keys().map(|number| number * SEGMENT)
+    }
+
     /// Translates a place in the log to a file offset.
     pub(crate) fn offset_of(&self, place: u64) -> Option<u64> {
         let segment = self.used.get(&(place / SEGMENT))?;

@@ -520,7 +520,22 @@ impl Handle {
         } else {
             lacks_majority.then_some(crate::error::NO_MAJORITY)
         };
-        Health { problem, members, clock_ahead_s, throttled_by, full_disks, caveat }
+        let names = Arc::clone(&self.status().replica().members);
+        let peers = Arc::clone(&self.status().peers().peers);
+        let is_unreachable = |name: &&Arc<str>| peers.get(*name).is_some_and(|peer| !peer.is_connected);
+        let unreachable = names.iter().filter(is_unreachable).cloned().collect();
+        let can_stop = self.status().can_stop();
+        Health { problem, members, clock_ahead_s, throttled_by, full_disks, caveat, unreachable, can_stop }
+    }
+
+    /// Asks the primary to hand its role over, and returns its name. The request can be lost.
+    ///
+    /// # Errors
+    /// Why the role cannot move.
+    pub fn start_failover(&self) -> Result<Arc<str>, &'static str> {
+        let primary = self.status().movable_primary()?;
+        self.0.reads.try_send(Command::FailOver).map_err(|_| "this node is busy or stopping; retry")?;
+        Ok(primary)
     }
 
     /// [`Status::readiness`], preceded by a probe of the replica task.

@@ -1,4 +1,4 @@
-//! `/members`, `/leave` and `/links`.
+//! `/members`, `/leave`, `/failover` and `/links`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,6 +118,21 @@ pub(super) async fn leave(State(app): State<App>) -> Reply {
     app.handle.status().approve_leave(Duration::MAX).await.map_err(refusal)?;
     app.handle.execute(Op::Leave).await?;
     Ok(json(&json!({})))
+}
+
+/// Covers a hand-over that times out, and the election after it.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Moves the primary, and answers with its successor.
+pub(super) async fn failover(State(app): State<App>) -> Reply {
+    let former = app.handle.start_failover().map_err(|why| Problem::new(StatusCode::CONFLICT, why))?;
+    let mut process = app.handle.status().watch_process();
+    let moved = process.wait_for(|process| process.election.primary.as_ref().is_ok_and(|it| it.name != former));
+    if !timeout(FAILOVER_TIMEOUT, moved).await.is_ok_and(|moved| moved.is_ok()) {
+        let detail = format!("no member has taken over from {former} within 10 s; see `ctl members`");
+        return Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, detail));
+    }
+    Ok(json(&json!({"redis_primary": app.handle.status().primary().as_deref()})))
 }
 
 pub(super) async fn links(State(app): State<App>) -> Reply {

@@ -132,7 +132,7 @@ pub(super) async fn run(api: &Api, request: Request<impl RequestBody>, has_left:
             Ok(response) => return Ok(response),
             Err(Failure::Unanswered) if is_write => return Err(unanswered(&method, uri.path())),
             Err(Failure::Refused) if is_streamed => {
-                return Err(Problem::coded(UNAVAILABLE, OpError::NotPrimary.to_string()));
+                return Err(search.no_primary());
             }
             Err(Failure::Refused | Failure::Unanswered) => {}
         }

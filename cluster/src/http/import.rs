@@ -235,7 +235,7 @@ pub(super) fn parse_lines(body: &[u8]) -> Result<Vec<Result<Op, String>>, Proble
 }
 
 /// Executes the lines in order, and answers each with one line: `{}`, or an `error`. With `unknown`, the line may have
-/// been written nevertheless.
+/// been written nevertheless. With `retry`, the cause may pass with a failover.
 pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
     let lines = parse_lines(&body)?;
     drop(body);
@@ -260,7 +260,8 @@ pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
                     json!({"error": "the key has expired or was replaced"})
                 }
                 Ok(_) => json!({}),
-                Err(error @ OpError::Unanswered) => json!({"error": error.to_string(), "unknown": true}),
+                Err(error @ OpError::Unanswered) => json!({"error": error.to_string(), "unknown": true, "retry": true}),
+                Err(error @ OpError::NotPrimary) => json!({"error": error.to_string(), "retry": true}),
                 Err(error) => json!({"error": too_long(&error).unwrap_or_else(|| error.to_string())}),
             },
             Some(Err(why)) => json!({"error": why}),

@@ -25,6 +25,7 @@ use super::import::parse_lines;
 use super::problem::Problem;
 use super::request::reject_parameters;
 use super::{App, REQUEST_TIMEOUT, Reply, Request, RequestBody};
+use crate::handle::Access;
 use crate::memory::pool::{Direction, Reservation};
 use crate::replica::{DraftStep, Entries, Op, OpError, Restored, WriteResult};
 
@@ -457,8 +458,11 @@ pub(super) async fn import_key(app: &App, request: Request<impl RequestBody>) ->
 
     let reply = match result {
         Ok(()) => json!({}),
+        Err(Failure::Unchanged(why)) if app.handle.admit(Access::Write) == Err(OpError::NotPrimary) => {
+            json!({"error": why, "retry": true})
+        }
         Err(Failure::Unchanged(why)) => json!({"error": why}),
-        Err(Failure::Unknown) => json!({"error": OpError::Unanswered.to_string(), "unknown": true}),
+        Err(Failure::Unknown) => json!({"error": OpError::Unanswered.to_string(), "unknown": true, "retry": true}),
     };
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], format!("{reply}\n")).into_response())
 }

@@ -179,6 +179,7 @@ fn router(app: App) -> Router {
         .route("/members", get(cluster::members))
         .route("/members/{name}", post(cluster::join).delete(cluster::remove))
         .route("/leave", post(cluster::leave))
+        .route("/failover", post(cluster::failover))
         .route("/links", get(cluster::links))
         .route("/changes", get(operation::changes))
         .route("/lines", post(operation::lines))

@@ -65,7 +65,12 @@ pub(super) async fn metrics(State(app): State<App>, headers: HeaderMap) -> Reply
 
 pub(super) async fn health(State(app): State<App>) -> Response<Body> {
     let health = app.handle.health().await;
-    probe_response(&app, health.is_ok(), health.name(), &health.to_string())
+    let mut body = json!({"name": app.handle.name(), "status": health.name(), "detail": health.to_string()});
+    body["unreachable"] = health.unreachable.iter().map(|name| &**name).collect();
+    if let Some(can_stop) = health.can_stop {
+        body["can_stop"] = can_stop.into();
+    }
+    with_probe_status(json(&body), health.is_ok())
 }
 
 /// Liveness: whether the process responds, regardless of its data and its connections.

@@ -117,6 +117,7 @@ impl<T: Transport> PeerManager<T> {
             cluster: Some(self.cluster_claim(to)),
             is_probe: false,
             is_tunnel: false,
+            is_copy: self.state_files.as_ref().is_some_and(|files| files.is_copy),
         }
     }
 

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::address_book::AddressBook;
 use crate::protocol::AddressEntry;
+use crate::quorum::{Origin, origin_of};
 use crate::task;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,6 +27,8 @@ pub(super) struct ClusterState {
     pub(super) ids: BTreeSet<u64>,
     /// The string limit of each peer.
     pub(super) text_bytes: BTreeMap<Arc<str>, usize>,
+    /// The directory in which the node was last connected to its cluster.
+    pub(super) origin: Option<Origin>,
 }
 
 /// A file with at most one write in flight.
@@ -62,6 +65,9 @@ pub(super) struct StateFiles {
     cluster: StateFile,
     /// The state that was last read or passed to a write.
     pub(super) saved_cluster: ClusterState,
+    pub(super) origin: Option<Origin>,
+    /// The files were saved in another directory.
+    pub(super) is_copy: bool,
 }
 
 impl StateFiles {
@@ -70,7 +76,10 @@ impl StateFiles {
         let addresses = StateFile { path: folder.join("addresses.json"), writing: None };
         let cluster = StateFile { path: folder.join("cluster.json"), writing: None };
         let entries = read(&addresses.path);
-        (Self { saved_cluster: read(&cluster.path), addresses, cluster }, entries)
+        let saved_cluster: ClusterState = read(&cluster.path);
+        let origin = origin_of(folder).unwrap_or(None);
+        let is_copy = saved_cluster.origin.is_some_and(|saved| Some(saved) != origin);
+        (Self { addresses, cluster, saved_cluster, origin, is_copy }, entries)
     }
 
     /// Starts writes for what has changed. A change during a write is saved by a later call.

@@ -22,7 +22,7 @@ fn describe_impediment(impediment: Impediment) -> &'static str {
 fn describe_advice(advice: Advice) -> String {
     match advice {
         Advice::AwaitsSecondMember => AWAITS_SECOND_MEMBER.into(),
-        Advice::SilentSeeds => "most addresses of --join do not answer; start those nodes, or correct the list".into(),
+        Advice::SilentSeeds => "an address of --join does not answer, and may have the cluster's data; start that node, or correct the list".into(),
         Advice::UnreachableVoters(names) => format!(
             "it does not reach the voters {}. If they are permanently gone, run `rumormill-net ctl remove NAME` for \
              each; the latest writes may then be missing",
@@ -165,10 +165,12 @@ impl Election {
             self.count_withdrawal(withdrawal);
         }
 
+        // The first node of every cluster waits for a second one.
+        let is_usual = matches!(report.advice, Some(Advice::AwaitsSecondMember));
         let mut warning = None;
         self.process.send_if_modified(|ProcessStatus { election, .. }| {
             let has_changed = self.update(election, report);
-            let is_explained = election.is_vacant() && election.advice.is_some();
+            let is_explained = election.is_vacant() && election.advice.is_some() && !is_usual;
             warning = if is_explained { Some(election.describe_vacancy()) } else { election.full_disks.clone() };
             has_changed
         });

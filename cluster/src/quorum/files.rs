@@ -15,21 +15,24 @@ use sha2::{Digest as _, Sha256};
 
 const FILES: [&str; 2] = ["voter.1", "voter.2"];
 
-/// The inode and the creation time of a log. Both change when a directory is restored from a copy, and neither when
-/// the log is renamed.
-type Origin = (u64, Option<u128>);
+/// The inode and the creation time of a file or a directory. Both change in a copy, and neither in a rename.
+pub(crate) type Origin = (u64, Option<u128>);
 
 /// The first line of a file describes the current log. During a swap, a second line describes the next one.
 type Entry = (Saved, u64, Option<Origin>);
 
 /// `None` if the log does not exist.
 fn origin(folder: &Path, log: LogFile) -> io::Result<Option<Origin>> {
-    let log = match fs::metadata(log.path(folder)) {
+    origin_of(&log.path(folder))
+}
+
+pub(crate) fn origin_of(path: &Path) -> io::Result<Option<Origin>> {
+    let file = match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        log => log?,
+        file => file?,
     };
-    let created = log.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-    Ok(Some((log.ino(), created.map(|since_epoch| since_epoch.as_nanos()))))
+    let created = file.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    Ok(Some((file.ino(), created.map(|since_epoch| since_epoch.as_nanos()))))
 }
 
 fn checksum(json: &str) -> String {

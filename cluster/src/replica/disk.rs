@@ -43,6 +43,10 @@ impl DiskWriter {
         self.disk.is_full()
     }
 
+    pub(super) fn is_deleted(&self) -> bool {
+        self.disk.is_deleted()
+    }
+
     pub(super) fn is_writing(&self) -> bool {
         self.write.is_some()
     }

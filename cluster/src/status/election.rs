@@ -9,7 +9,7 @@ use rumormill_quorum::ballot::{Ballot, PrimaryMode};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use super::Status;
+use super::{Peer, Status};
 use crate::transport::Stream;
 
 /// A node refuses clients once it has been without a primary for this long. Until then, they wait.
@@ -120,6 +120,13 @@ impl PrimaryRole {
     }
 }
 
+impl Peer {
+    /// The ballot of a connected peer.
+    fn ballot(&self) -> Option<&Ballot> {
+        self.metadata.as_ref().filter(|_| self.is_connected)?.ballot.as_deref()
+    }
+}
+
 impl Status {
     /// With voters: the replica has every write that was acknowledged this long ago, give or take the delay of one
     /// message. `None` if it has never been known to be current.
@@ -155,13 +162,45 @@ impl Status {
         verdict.map_err(|why| format!("this node cannot leave, because no majority would confirm Redis writes: {why}"))
     }
 
+    /// In a cluster with voters: whether a majority of them is ready without this node, and one of those can lead.
+    pub(crate) fn can_stop(&self) -> Option<bool> {
+        let voters = self.process().election.voters(self.role.mode).filter(|_| self.replica().members.len() > 1)?;
+        let peers = Arc::clone(&self.peers().peers);
+        let is_ready = |name: &&Arc<str>| peers.get(*name).is_some_and(Peer::is_ready);
+        let has_majority =
+            [&voters.old, &voters.new].iter().all(|set| 2 * set.keys().filter(is_ready).count() > set.len());
+        Some(has_majority && self.eligible().iter().any(|name| *name != self.name))
+    }
+
+    /// The connected nodes that could be the primary, including this one.
+    fn eligible(&self) -> Vec<Arc<str>> {
+        let peers = Arc::clone(&self.peers().peers);
+        let is_eligible = |peer: &Peer| peer.ballot().is_some_and(|ballot| ballot.is_eligible);
+        let others = peers.iter().filter(|(_, peer)| is_eligible(peer)).map(|(name, _)| name);
+        others.chain(self.process().election.ballot.is_eligible.then_some(&self.name)).cloned().collect()
+    }
+
+    /// The primary, if another member could take its role over.
+    ///
+    /// # Errors
+    /// Why the role cannot move.
+    pub(crate) fn movable_primary(&self) -> Result<Arc<str>, &'static str> {
+        let primary = self.process().election.primary.clone().map_err(|_| "this node reaches no Redis primary")?;
+        let has_successor = self.eligible().iter().any(|name| *name != primary.name);
+        if has_successor { Ok(primary.name) } else { Err("no other member is ready to be the Redis primary") }
+    }
+
+    /// The number of connected members that follow this node as their primary.
+    pub fn followers(&self) -> usize {
+        let follows = |peer: &&Peer| peer.ballot().is_some_and(|ballot| ballot.claim_of(&self.name).is_some());
+        self.peers().peers.values().filter(follows).count()
+    }
+
     /// Whether a primary counts on this node. The saved voters outlast a change of the mode, so they are no proof.
     fn is_voter(&self) -> bool {
-        let may_lead = |ballot: &Arc<Ballot>| ballot.is_eligible && !ballot.is_unconfirmed;
+        let may_lead = |ballot: &Ballot| ballot.is_eligible && !ballot.is_unconfirmed;
         let peers = Arc::clone(&self.peers().peers);
-        let connected = peers.values().filter(|peer| peer.is_connected);
-        let confirms = self.role.mode == PrimaryMode::Majority
-            || connected.filter_map(|peer| peer.metadata.as_ref()?.ballot.as_ref()).any(may_lead);
+        let confirms = self.role.mode == PrimaryMode::Majority || peers.values().filter_map(Peer::ballot).any(may_lead);
         let voters = self.process().election.voters(self.role.mode);
         confirms && voters.is_some_and(|voters| voters.names().any(|name| *name == self.name))
     }

@@ -13,7 +13,7 @@ use super::{Phase, Status};
 pub(crate) const AWAITS_SECOND_MEMBER: &str = "this node is empty and alone, so it may be a member that has lost its \
     data. It serves no data until a second node has joined it; for a cluster of one node, pass --expect-members 1";
 /// What the operator of two members with a majority has to know.
-pub(crate) const PAIR: &str = "a cluster of two stops all writes and Redis reads while one node is down; add a third \
+pub(crate) const PAIR: &str = "a cluster of two stops all reads and writes while one node is down; add a third \
     node, or pass --redis-primary any or off";
 
 /// Whether the local replica has the data of the other members.
@@ -35,7 +35,7 @@ pub(crate) enum CatchUp {
 pub enum NotReady {
     /// The replica task did not answer the liveness probe.
     Unresponsive,
-    /// A newer process with this node's name has taken over its connections.
+    /// Another process with this node's name has its connections.
     Replaced,
     Joining(Arc<str>),
     /// The node has left or was removed, or is still handing its data over.
@@ -43,6 +43,7 @@ pub enum NotReady {
         is_leaving: bool,
     },
     DiskFull,
+    DirectoryDeleted,
     Stopping,
     TooFewMembers {
         expected: usize,
@@ -114,6 +115,9 @@ impl Status {
             return Err(NotReady::Replaced);
         }
         self.check_membership()?;
+        if self.replica().is_directory_deleted {
+            return Err(NotReady::DirectoryDeleted);
+        }
         if self.replica().is_disk_full { Err(NotReady::DiskFull) } else { Ok(()) }
     }
 
@@ -175,13 +179,15 @@ impl Display for NotReady {
     fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
         to.write_str(match self {
             Self::Unresponsive => "the node did not answer within 1 s",
-            Self::Replaced => {
-                "a newer process with this node's name has replaced it in the cluster; stop one of the two"
-            }
+            Self::Replaced => "another process with this node's name has its place in the cluster; stop one of the two",
             Self::Joining(progress) => progress,
             Self::Left { is_leaving: true } => "the node is leaving: it is handing over its data and rejects writes",
             Self::Left { is_leaving: false } => "the node is no longer a member and rejects writes; it can be stopped",
             Self::DiskFull => "the disk is full; free some space to resume writes",
+            Self::DirectoryDeleted => {
+                "the data directory has been deleted, so writes are rejected. If no other node has the data, save it \
+                 with `ctl export` before you restart this one"
+            }
             Self::Stopping => "the node is shutting down",
             Self::TooFewMembers { expected } => {
                 return write!(
@@ -211,6 +217,9 @@ pub struct Health {
     pub(crate) full_disks: Option<String>,
     /// Why the node may refuse clients although it is healthy.
     pub(crate) caveat: Option<&'static str>,
+    pub(crate) unreachable: Vec<Arc<str>>,
+    /// With voters: whether the others are a quorum without this node.
+    pub(crate) can_stop: Option<bool>,
 }
 
 impl Health {
@@ -224,7 +233,7 @@ impl Health {
             None if self.is_ok() => "ok",
             Some(NotReady::Joining(_)) => "joining",
             Some(NotReady::Left { .. }) => "left",
-            None | Some(NotReady::DiskFull) => "disk_full",
+            None | Some(NotReady::DiskFull | NotReady::DirectoryDeleted) => "disk_full",
             Some(NotReady::Replaced) => "replaced",
             Some(_) => "lags",
         }
@@ -244,6 +253,13 @@ impl Display for Health {
             }
         }
 
+        if !self.unreachable.is_empty() && self.problem.is_none() {
+            write!(to, "; unreachable: {}", self.unreachable.join(", "))?;
+        }
+        // The caveats have said more.
+        if let Some(can_stop) = self.can_stop.filter(|_| self.problem.is_none() && self.caveat.is_none()) {
+            to.write_str(if can_stop { "; writes continue if it stops" } else { "; writes stop if it stops" })?;
+        }
         if let Some(caveat) = self.caveat.filter(|_| self.problem.is_none()) {
             write!(to, "; {caveat}")?;
         }

@@ -215,6 +215,7 @@ impl Guest {
             cluster: None,
             is_probe: false,
             is_tunnel: false,
+            is_copy: false,
         })
         .into()
     }

@@ -91,6 +91,9 @@ close_reasons! {
     TryingSeeds = 11 "the node is still trying to join through its own seeds",
     /// The peer's version is no longer supported. Such a peer does not know this code, and shows the text that it gets.
     OldVersion = 12 "the node needs peers of version 0.2.0 or later; first do a rolling upgrade to 0.2.0",
+    /// The node has started from a copy of a directory, and a process with its name is connected.
+    Copy = 13 "this process runs on a copy of the data directory of a member that is still connected. Stop that member to \
+               replace it, or test the copy with `ctl export --data-dir`",
 }
 
 impl CloseReason {

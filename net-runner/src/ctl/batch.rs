@@ -28,12 +28,19 @@ struct Batch {
     numbers: Vec<usize>,
     /// The number of fields and members.
     entries: usize,
+    has_counters: bool,
+}
+
+/// Only such a line of `/import` is not idempotent.
+fn is_counter(line: &Value) -> bool {
+    line["type"] == "counter"
 }
 
 impl Batch {
     fn push(&mut self, number: usize, line: &Value) {
         self.lines += &format!("{line}\n");
         self.numbers.push(number);
+        self.has_counters |= is_counter(line);
         self.entries += line["entries"].as_array().map_or(0, Vec::len);
     }
 
@@ -80,10 +87,14 @@ impl<'a> Writer<'a> {
     }
 
     /// Queues the line of an entry for `/import`. If the entry has several, sends them immediately.
-    pub(super) async fn import(&mut self, number: usize, lines: impl Iterator<Item = Result<Value, String>>) {
-        let mut lines = lines.peekable();
-        let first = lines.next();
-        let is_single = lines.peek().is_none();
+    pub(super) async fn import<L: Iterator<Item = Result<Value, String>>>(
+        &mut self,
+        number: usize,
+        lines: impl Fn() -> L,
+    ) {
+        let mut start = lines();
+        let first = start.next();
+        let is_single = start.next().is_none();
         if is_single && let Some(Ok(line)) = &first {
             self.for_import.push(number, line);
             if self.for_import.is_full() {
@@ -93,10 +104,11 @@ impl<'a> Writer<'a> {
         }
 
         self.flush().await;
-        let lines = first.into_iter().chain(lines).map(|line| Ok(format!("{}\n", line?).into_bytes()));
+        let is_idempotent = !first.is_some_and(|line| line.is_ok_and(|line| is_counter(&line)));
+        let lines = || lines().map(|line| Ok(format!("{}\n", line?).into_bytes()));
         let outcome = match &self.failure {
             Some(why) => Outcome::NotWritten(why.clone()),
-            None => match parts::write(self.node, lines).await {
+            None => match parts::write(self.node, is_idempotent, lines).await {
                 Ok(outcome) => outcome,
                 Err(failure) => self.stop(failure),
             },
@@ -108,7 +120,7 @@ impl<'a> Writer<'a> {
     pub(super) async fn flush(&mut self) {
         let Batch { lines, numbers, .. } = std::mem::take(&mut self.for_lines);
         if !numbers.is_empty() {
-            let (default, replies) = self.post("/lines", lines).await;
+            let (default, replies) = self.post(self.node.change(Method::POST, "/lines", lines)).await;
             // A request that timed out has no reply, so replies are matched by id rather than by position.
             let mut replies: BTreeMap<_, _> = replies.lines().filter_map(read_reply).collect();
             for number in numbers {
@@ -116,9 +128,10 @@ impl<'a> Writer<'a> {
             }
         }
 
-        let Batch { lines, numbers, .. } = std::mem::take(&mut self.for_import);
+        let Batch { lines, numbers, has_counters, .. } = std::mem::take(&mut self.for_import);
         if !numbers.is_empty() {
-            let outcomes = self.post_import(lines, numbers.len()).await;
+            let (default, replies) = self.post(self.node.import(lines.into(), !has_counters)).await;
+            let outcomes = import_outcomes(&replies).chain(iter::repeat(default));
             for (number, outcome) in numbers.into_iter().zip(outcomes) {
                 self.outcomes.record(number, outcome);
             }
@@ -127,18 +140,12 @@ impl<'a> Writer<'a> {
         self.progress.show(&format!("sent {} of {} entries", self.outcomes.count(), self.total));
     }
 
-    /// Sends `count` lines to `/import`, and returns as many outcomes.
-    async fn post_import(&mut self, lines: String, count: usize) -> Vec<Outcome> {
-        let (default, replies) = self.post("/import", lines).await;
-        import_outcomes(&replies).chain(iter::repeat(default)).take(count).collect()
-    }
-
     /// Sends a batch. Returns the outcome of requests without a reply, and the replies.
-    async fn post(&mut self, path: &str, lines: String) -> (Outcome, String) {
+    async fn post(&mut self, request: impl Future<Output = Result<String, Failure>>) -> (Outcome, String) {
         if let Some(why) = &self.failure {
             return (Outcome::NotWritten(why.clone()), String::new());
         }
-        match self.node.change(Method::POST, path, lines).await {
+        match request.await {
             Ok(replies) => {
                 let why = "no reply has come, because the node is overloaded, or --node leads to several nodes";
                 (Outcome::Unknown(why.into()), replies)

@@ -108,6 +108,17 @@ pub(super) fn result_of_change((status, body): (StatusCode, Vec<u8>)) -> Result<
     Err(Failure { why: message, kind })
 }
 
+/// Whether a failover may be why `/import` or `/import/key` has failed, so that another attempt can succeed. Only
+/// lines that are idempotent may be sent again after some of them have run.
+pub(super) fn may_pass((status, body): &(StatusCode, Vec<u8>), is_idempotent: bool) -> bool {
+    let mut replies = serde_json::Deserializer::from_slice(body).into_iter::<Value>().map_while(Result::ok);
+    match *status {
+        StatusCode::SERVICE_UNAVAILABLE => replies.any(|problem| problem["reason"] == "no-primary"),
+        StatusCode::GATEWAY_TIMEOUT => is_idempotent,
+        _ => is_idempotent && replies.any(|reply| reply["retry"] == true),
+    }
+}
+
 /// An error response.
 struct Problem {
     message: String,

@@ -21,6 +21,7 @@ pub(super) fn text(command: &Command, answer: &Value) -> String {
         Command::Health | Command::Ready { .. } => {
             format!("{}: {}\n", plain(&answer["name"]), plain(&answer["detail"]))
         }
+        Command::Failover => format!("ok: the Redis primary is {}\n", plain(&answer["redis_primary"])),
         Command::Members => members(answer),
         Command::Links => links(answer),
         Command::Set(_) => list(answer, "values", |value| cell(&plain(value))),
@@ -58,7 +59,7 @@ pub(super) fn text(command: &Command, answer: &Value) -> String {
         | Command::Persist { .. }
         | Command::Ttl { .. }
         | Command::Delete { .. }
-        | Command::Export(_)
+        | Command::Export { .. }
         | Command::Watch { .. }
         | Command::Import { .. }
         | Command::Changes

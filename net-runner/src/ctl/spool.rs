@@ -93,6 +93,7 @@ impl io::Write for Spool {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Reader<'a> {
     spool: &'a Spool,
     position: u64,

@@ -10,6 +10,7 @@ mod directory;
 mod history;
 mod nemesis;
 mod network;
+mod operation;
 mod outside;
 mod process;
 mod regressions;

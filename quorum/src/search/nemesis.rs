@@ -134,7 +134,8 @@ impl<'w> Nemesis<'w> {
             8 => self.world.isolate(&[seat], Cut::Gossip),
             9 => self.world.set_disk(seat, Condition::Full),
             10 => self.world.set_disk(seat, Condition::Stands),
-            11 if self.world.outside.setup.has_disks => self.world.resign(seat),
+            11 if self.world.outside.setup.has_disks && self.one_in(2) => self.world.resign(seat),
+            11 => self.world.act(seat, Process::request_failover),
             _ => self.world.start(seat),
         }
     }

@@ -189,6 +189,11 @@ impl Process {
         self.node.member_mut().unwrap()
     }
 
+    pub(super) fn request_failover(&mut self, outside: &mut Outside) {
+        let now = self.now(outside).at;
+        self.voter.request_failover(self.node.member_mut().unwrap(), now);
+    }
+
     pub(super) fn now(&self, outside: &Outside) -> Now {
         self.clock.read(outside.now_us)
     }
@@ -309,11 +314,11 @@ impl Process {
                 self.node.handle_persisted(now, number);
                 outside.assertions.note_logged(self.seat, std::mem::take(&mut self.logging));
             }
-            self.voter.note_logged();
+            self.voter.note_logged(now.at);
         }
         if directory.poll_saved(outside.now_us) {
             outside.assertions.note_saved(self.seat, &directory.record.saved.record);
-            self.voter.handle_saved();
+            self.voter.handle_saved(now.at);
         }
     }
 

@@ -21,7 +21,7 @@ use crate::roster::{FullDisks, Roster};
 use crate::surroundings::{Phase, Readiness, Surroundings};
 use crate::time::InstantExt as _;
 use crate::window::Window;
-use crate::wire::{Rows, frontiers, push, stores};
+use crate::wire::{Body, Rows, frontiers, push, stores};
 
 /// How long a primary that resigns can take to withdraw, if it was just suspended too.
 pub const HAND_OVER_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_add(RESUME_DELAY);
@@ -81,6 +81,8 @@ pub(super) struct Elector {
     pub(super) watchdog: Watchdog,
     pub(super) is_primary: bool,
     started_at: Instant,
+    /// An operator has moved the primary, so this node is not eligible until then, or until another one serves.
+    stands_aside_until: Instant,
     next_push: Instant,
     next_step: Option<Instant>,
 }
@@ -95,6 +97,7 @@ impl Elector {
             watchdog: Watchdog::starting_at(now),
             is_primary: false,
             started_at: now,
+            stands_aside_until: now,
             next_push: now,
             next_step: Some(now),
         }
@@ -231,6 +234,9 @@ impl<R> Voter<R> {
         *is_primary = election.term().is_some() && view.mandate != Mandate::Pending;
 
         let report = self.report(withdrawal, &full_disks, now.at);
+        if report.primary.as_ref().is_some_and(|primary| primary.name != self.config.name) {
+            self.elector.stands_aside_until = now.at;
+        }
         self.events.push_back(Event::Election(Box::new(report)));
 
         if self.confirms() {
@@ -272,6 +278,9 @@ impl<R> Voter<R> {
 
     /// Whether this node could serve as the primary.
     fn is_ready(&self, full_disks: &FullDisks, now: Instant) -> bool {
+        if now < self.elector.stands_aside_until {
+            return false;
+        }
         let readiness = self.surroundings.readiness;
         if !self.confirms() {
             return readiness == Readiness::Ready;
@@ -318,6 +327,22 @@ impl<R> Voter<R> {
             followers: followers.map(|link| link.name).chain([Arc::clone(&self.config.name)]).collect(),
             is_transient: self.elector.electorate.is_transient.clone(),
             full_disks,
+            sync_us: self.slowest_sync_us(),
+        }
+    }
+
+    /// Asks the primary to hand its role over. The request can be lost, and has no effect without a successor.
+    pub fn request_failover(&mut self, member: &mut Member<Heap>, now: Instant) {
+        if let Some(Primary { name, since, .. }) = self.elector.primary() {
+            self.deliver(name, Body::StepAside { term: since }, member, now);
+        }
+    }
+
+    /// A late request must not end a later term.
+    pub(super) fn step_aside(&mut self, term: u64, now: Instant) {
+        if self.elector.election.term().is_some_and(|claim| claim.since == term) {
+            self.elector.stands_aside_until = now.after(2 * HAND_OVER_TIMEOUT);
+            self.elector.next_step = Some(now);
         }
     }
 

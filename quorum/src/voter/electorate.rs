@@ -151,6 +151,7 @@ impl<R> Voter<R> {
             voters: Arc::clone(&self.record.voters),
             is_incomplete: self.follower.is_torn() || self.replica.is_full || is_disk_full,
             is_disk_full,
+            sync_s: self.disk.sync_s,
             confirmed: self.follower.confirmed.filter(|_| !has_primary).map(Into::into),
             base: self.lineage.descent().base,
             never_leads,
@@ -209,16 +210,16 @@ impl<R> Voter<R> {
     }
 
     /// Rule *Bootstrap*: whether this node may have lost its data, and the cluster that has it may be behind its silent
-    /// seeds, or be unable to dial it. A node that has given up on its seeds is not a majority of their cluster.
+    /// seeds, or be unable to dial it. Even a majority of the seeds can have lost their data together.
     pub(super) fn awaits_cluster(&self) -> bool {
         let is_alone = self.surroundings.is_seeking_cluster || self.surroundings.awaits_second_member;
         (is_alone || self.awaits_seeds()) && Rule::Bootstrap.is_on()
     }
 
-    fn awaits_seeds(&self) -> bool {
+    pub(super) fn awaits_seeds(&self) -> bool {
         // A data directory can have members but no voters.
         let has_had_cluster = self.record.voters.rank != (0, 0) || self.config.has_peers;
-        !has_had_cluster && self.surroundings.silent_seeds > self.elector.ballots.len() + 1
+        !has_had_cluster && self.surroundings.silent_seeds > 0
     }
 
     pub(super) fn full_disks(&self) -> FullDisks {

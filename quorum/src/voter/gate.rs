@@ -69,7 +69,7 @@ impl<R> Voter<R> {
 
     /// Whether this node may have to discard its data. A sole voter has no successor, unless it has voted for a member
     /// that is no voter.
-    pub fn holds_replies(&self) -> bool {
+    pub(crate) fn holds_replies(&self) -> bool {
         let voters = &self.record.voters;
         let is_sole_voter = || voters.are_founded() && voters.names().all(|name| *name == self.config.name);
         let is_own_term = |line: &Line| {
@@ -77,6 +77,15 @@ impl<R> Voter<R> {
         };
         let has_no_successor = || self.replica.members.len() <= 1 || self.lineage.line().is_some_and(is_own_term);
         self.has_voters() && !(is_sole_voter() && has_no_successor())
+    }
+
+    /// Whether the replica of this node must not answer for the cluster, so that its clients need the primary.
+    pub fn needs_primary(&self) -> bool {
+        // The other members may have founded new voters without this node.
+        let is_between_voters =
+            !self.has_voters() && self.record.voters.rank != (0, 0) && self.replica.members.len() > 1;
+        self.holds_replies()
+            || (self.config.mode == PrimaryMode::Majority && (is_between_voters || self.awaits_seeds()))
     }
 
     /// Whether a write would only time out.

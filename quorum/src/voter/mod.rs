@@ -6,9 +6,11 @@
 //! | `terms.rs` | what to do with votes, rounds and asks |
 //! | `fence.rs` | which gossip is merged, and when the replica is replaced |
 //! | `elect.rs`, `suspension.rs` | one step of the election |
+//! | `disk.rs` | when a disk counts as stalled |
 //! | `electorate.rs`, `departure.rs` | when voters are founded and dissolved, and when one may leave |
 
 mod departure;
+mod disk;
 mod elect;
 mod electorate;
 mod fence;
@@ -19,7 +21,6 @@ mod terms;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
-use std::time::Duration;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Instant, Member};
@@ -27,15 +28,15 @@ use rumormill_core::{Instant, Member};
 use crate::ballot::{Endpoint, PrimaryMode};
 use crate::follower::Follower;
 use crate::holds::Holds;
-use crate::leader::{Leader, STALL_TIMEOUT_US};
+use crate::leader::Leader;
 use crate::lineage::Lineage;
 use crate::promise::Promise;
 use crate::random::Random;
 use crate::record::Record;
 use crate::saver::{Loaded, Save, Saver};
 use crate::surroundings::{ReplicaState, Surroundings};
-use crate::time::InstantExt as _;
 use crate::wire::Message;
+use disk::DiskTimes;
 use elect::Elector;
 pub use elect::{HAND_OVER_TIMEOUT, Impediment, Primary, Report};
 pub use electorate::Advice;
@@ -133,8 +134,7 @@ pub struct Voter<R> {
 
     pub(crate) record: Record,
     pub(crate) saver: Saver,
-    /// Since when a batch of the log has been waiting for the disk.
-    logging_since: Option<Instant>,
+    disk: DiskTimes,
 
     elector: Elector,
     pub(crate) role: Role<R>,
@@ -178,7 +178,7 @@ impl<R> Voter<R> {
             // The previous process may have promised just before it stopped.
             promise: Some(loaded.saved.record.term).filter(|term| *term > 0).map(|term| Promise::new(term, now)),
             record: loaded.saved.record,
-            logging_since: None,
+            disk: DiskTimes::default(),
             role: Role::Follower,
             follower: Follower::default(),
             round_at: now,
@@ -198,35 +198,9 @@ impl<R> Voter<R> {
         self.replica = replica;
     }
 
-    /// Call it when a batch of the core's log starts on its way to the disk.
-    pub fn note_log_write(&mut self, now: Instant) {
-        self.logging_since = Some(now);
-    }
-
-    /// Call it when the disk has stored or rejected that batch.
-    pub fn note_logged(&mut self) {
-        self.logging_since = None;
-    }
-
-    /// Whether the log or the record has been waiting for the disk for so long that this node cannot lead.
-    pub fn is_disk_stalled(&self, now: Instant) -> bool {
-        let is_overdue = |since: Instant| now.since(since) >= Duration::from_micros(STALL_TIMEOUT_US);
-
-        // A full copy-on-write file system cannot even overwrite the record. That must not count as a stall, or with
-        // full disks everywhere each leader would give up its term, and no primary would serve reads.
-        let is_record_stalled = !self.replica.is_disk_full && self.saver.unsaved_since.is_some_and(is_overdue);
-        is_record_stalled || self.logging_since.is_some_and(is_overdue)
-    }
-
     /// Returns the next write of the record. There is none until its result has been reported.
     pub fn poll_save(&mut self, now: Instant) -> Option<Save> {
         self.saver.poll(&self.record, self.lineage.descent(), now)
-    }
-
-    /// Reports that the latest [`Save`] is durable.
-    pub fn handle_saved(&mut self) {
-        self.saver.handle_saved();
-        self.follower.is_due = true;
     }
 
     /// Reports that the latest [`Save`] has failed. Another one follows after a pause.

@@ -93,7 +93,8 @@ impl<R> Voter<R> {
     }
 
     fn advance_leader(&mut self, member: &mut Member<Heap>, now: Now) {
-        let is_disk_stalled = self.is_disk_stalled(now.at);
+        let has_successor = || self.elector.ballots.values().any(|ballot| ballot.is_eligible);
+        let is_disk_stalled = self.is_disk_stalled(now.at) && has_successor();
         let own_line = self.own_line();
         let Role::Leader(leader) = &mut self.role else { return };
         leader.own_line = own_line;
@@ -197,6 +198,7 @@ impl<R> Voter<R> {
         match (body, &mut self.role) {
             (Body::Request(request), _) => self.receive_request(from, request, member, now),
             (Body::Seal(seal), _) => self.receive_seal(&from, seal, member),
+            (Body::StepAside { term }, _) => self.step_aside(term, now),
             (Body::WantSeal, _) => self.answer_outdated(&from, member, now),
             (Body::Confirmed { id, line }, _) => {
                 let Some((ask, replies)) = self.holds.confirm(id) else { return };
@@ -264,7 +266,7 @@ impl<R> Voter<R> {
     }
 
     /// Sends a message to a member, which may be this node.
-    fn deliver(&mut self, to: Arc<str>, body: Body, member: &mut Member<Heap>, now: Instant) {
+    pub(super) fn deliver(&mut self, to: Arc<str>, body: Body, member: &mut Member<Heap>, now: Instant) {
         if to == self.config.name { self.receive(to, body, member, now) } else { self.send(to, body) }
     }
 

@@ -220,7 +220,7 @@ fn write_section(cx: &Context<'_, '_>, section: Section, text: &mut String) {
         }
         Section::Replication => {
             field("role", &"master");
-            field("connected_slaves", &0);
+            field("connected_slaves", &handle.status().followers());
             field("master_repl_offset", &0);
             field("rumormill_members", &handle.status().replica().members.len());
         }

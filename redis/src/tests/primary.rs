@@ -506,6 +506,22 @@ async fn hello_on_the_sentinel_port_has_the_fields_of_redis_sentinel() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn sentinel_failover_moves_the_primary_with_its_data() {
+    let (_network, [one, two, _three]) = cluster().await;
+    one.connect().expect("SET plan gold => +OK").await;
+    assert!(one.connect().ask(&[b"INFO", b"replication"]).await.contains("connected_slaves:2"));
+    let mut subscriber = two.sentinel();
+    subscriber.expect("SUBSCRIBE +switch-master => *3 subscribe +switch-master :1").await;
+
+    two.sentinel()
+        .expect("SENTINEL FAILOVER other => -ERR No such master ...\nSENTINEL FAILOVER mymaster => +OK")
+        .await;
+
+    assert_eq!(subscriber.reply().await, "*3 message +switch-master mymaster 127.0.0.1 6001 127.0.0.1 6002");
+    one.connect().expect("GET plan => gold").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_sentinel_port_names_the_primary_and_announces_its_successor() {
     let (network, [one, two, _three]) =
         cluster_with([PrimaryMode::Majority; 3], [Some("metrics 0000000000000000"); 3]).await;
@@ -522,6 +538,7 @@ async fn the_sentinel_port_names_the_primary_and_announces_its_successor() {
         SENTINEL REPLICAS mymaster => *2 *16 name n2 ip 127.0.0.1 port 6002 runid n2 flags slave ...
         SENTINEL SLAVES mymaster => *0
         SENTINEL CKQUORUM mymaster => +OK 3 usable Sentinels
+        SENTINEL FAILOVER mymaster => -NOPERM ...
         SENTINEL SENTINELS mymaster => *2 *10 name n1 ip 127.0.0.1 port 26001 ...
         SUBSCRIBE +switch-master => *3 subscribe +switch-master :1
         PING => *2 pong ...";

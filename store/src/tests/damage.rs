@@ -11,6 +11,7 @@ use super::{MemoryDisk, SECTOR, open, records};
 use crate::fragment::HEAD;
 use crate::front::{self, Seal};
 use crate::log::Refusal;
+use crate::{LogFile, Salvage};
 
 /// Returns the file of a killed log with a few records, some of them dropped. One record has `len` bytes.
 fn file(len: usize) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
@@ -174,5 +175,42 @@ fn random_damage_is_rejected_or_harmless() {
         }
 
         rejected_or_correct(&damaged, &expected, &format!("seed {seed}"));
+    }
+}
+
+/// Returns the live records of a file, with `None` for those that are damaged.
+fn salvage(file: &[u8]) -> Vec<(u64, Option<Vec<u8>>)> {
+    let folder = tempfile::tempdir().unwrap();
+    let path = LogFile::Current.path(folder.path());
+    std::fs::write(&path, file).unwrap();
+
+    let mut found = Vec::new();
+    let read = Salvage::open(folder.path()).unwrap().read(|number, bytes| {
+        found.push((number, bytes.map(<[u8]>::to_vec)));
+        Ok::<(), ()>(())
+    });
+
+    read.unwrap();
+    assert!(std::fs::read(path).unwrap() == file, "the file was changed");
+    found
+}
+
+#[test]
+fn a_salvage_misses_only_the_record_with_a_changed_byte_and_says_so() {
+    let (file, records) = file(100_000);
+    let intact: Vec<_> = records.into_iter().map(|(number, bytes)| (number, Some(bytes))).collect();
+    assert!(salvage(&file) == intact);
+
+    for number in [3, 5, 6, 7] {
+        let content = file.windows(7).position(|bytes| bytes == [number; 7]).unwrap();
+        let mut expected = intact.clone();
+        expected.iter_mut().find(|record| record.0 == u64::from(number)).unwrap().1 = None;
+
+        for place in content - HEAD..=content {
+            let mut damaged = file.clone();
+            damaged[place] ^= 0x10;
+
+            assert!(salvage(&damaged) == expected, "record {number}, byte {place}");
+        }
     }
 }

@@ -315,7 +315,9 @@ def writes(options: argparse.Namespace) -> None:
 
 
 def reads(options: argparse.Namespace) -> None:
-    programs = {"this version": options.program} | ({"baseline": options.baseline.resolve()} if options.baseline else {})
+    programs = {"this version": options.program}
+    if options.baseline:
+        programs["baseline"] = options.baseline.resolve()
     compare_reads(folder, programs, options.runs)
 
 

@@ -157,7 +157,7 @@ fn a_leaving_node_hands_over_a_deletion_whose_tombstone_it_has_evicted() {
         for key in 0..2 * KEYS {
             execute(&mut sim, Operation::Delete { key: Value::Int(key) });
         }
-        sim.with(WRITER, |node, now| node.leave(now)).unwrap();
+        sim.with(WRITER, rumormill_core::Member::leave).unwrap();
         sim.heal();
         sim.run_for_ms(120_000);
 

@@ -1,11 +1,10 @@
 //! Writes the lines to the node.
 
 use std::cell::RefCell;
-use std::io::{self, BufRead as _, BufReader, Read};
+use std::io::{self, BufRead as _, BufReader, Read as _, Take};
 use std::time::{Duration, Instant};
 
 use futures_util::stream::{self, StreamExt as _};
-use hyper::Method;
 use tokio::sync::mpsc;
 
 use super::line::{Key, Line};
@@ -15,7 +14,7 @@ use crate::ctl::batch::{BATCH_BYTES, BATCH_SIZE};
 use crate::ctl::call::Node;
 use crate::ctl::failure::{Failure, FailureKind};
 use crate::ctl::outcome::{Outcome, import_outcomes};
-use crate::ctl::parts;
+use crate::ctl::{parts, spool};
 
 /// A node commits only a few lines of one request together, so its disk needs several requests to be busy.
 const REQUESTS_IN_FLIGHT: usize = 8;
@@ -76,7 +75,7 @@ impl Target<'_> {
             let Some((key, contents)) = keys.next()? else { break };
             match contents {
                 Contents::Parts { lines, deadline } => {
-                    let outcome = self.write_parts(lines, deadline).await;
+                    let outcome = self.write_parts(&lines, deadline).await;
                     self.record(&key, outcome);
                 }
                 // Only one long line is in memory at a time, and the node's refusal of it affects no other key.
@@ -129,19 +128,20 @@ impl Target<'_> {
     }
 
     /// Writes a collection. `parts` has the [`Line::json`] of one part per line.
-    async fn write_parts(&self, parts: impl Read, deadline: Option<Instant>) -> Outcome {
+    async fn write_parts(&self, parts: &Take<spool::Reader<'_>>, deadline: Option<Instant>) -> Outcome {
         let has_expired = || deadline.is_some_and(|deadline| deadline <= Instant::now());
         if has_expired() {
             return Outcome::Expired;
         }
 
-        let lines = BufReader::new(parts).split(b'\n').map(|json| {
+        let with_ttl = |json: io::Result<Vec<u8>>| {
             let json = json.map_err(|error| format!("cannot read a temporary file: {error}"))?;
             let mut body = Vec::new();
             Line { json, weight: 0, deadline }.write_to(&mut body, Instant::now());
             Ok(body)
-        });
-        match parts::write(self.node, lines).await {
+        };
+        let lines = || BufReader::new(parts.get_ref().clone().take(parts.limit())).split(b'\n').map(with_ttl);
+        match parts::write(self.node, true, lines).await {
             Ok(_) if has_expired() => Outcome::Expired,
             Ok(outcome) => outcome,
             Err(Failure { why, .. }) => {
@@ -162,7 +162,7 @@ impl Target<'_> {
         for line in lines.iter().filter(|line| !line.has_expired(sent_at)) {
             line.write_to(&mut body, sent_at);
         }
-        let response = self.node.change(Method::POST, "/import", body).await?;
+        let response = self.node.import(body, true).await?;
 
         let mut replies = import_outcomes(&response);
         let mut outcomes = Vec::with_capacity(lines.len());
@@ -192,6 +192,6 @@ impl Target<'_> {
                 line.write_to(&mut body, now);
             }
         }
-        self.node.change(Method::POST, "/import", body).await.map(drop)
+        self.node.import(body, true).await.map(drop)
     }
 }

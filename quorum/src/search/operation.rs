@@ -1,0 +1,68 @@
+//! When the role of the primary moves, and when it stays.
+
+use rumormill_sim::Condition;
+
+use super::dice::Dice;
+use super::process::Process;
+use super::setup::{MS, SECOND, Seat, Setup};
+use super::world::World;
+
+fn settled(setup: Setup) -> (World, Seat) {
+    let mut world = World::new(setup, Dice::new(1));
+    world.settle();
+    let primary = world.primaries()[0];
+    (world, primary)
+}
+
+fn finish(mut world: World) {
+    world.finish();
+    assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
+}
+
+fn acknowledged(world: &World) -> usize {
+    world.outside.history.writes.iter().filter(|write| write.is_acknowledged()).count()
+}
+
+#[test]
+fn a_single_node_stays_the_primary_while_its_disk_stands() {
+    let (mut world, _) = settled(Setup::calm(2));
+    world.request_leave(1);
+    assert!(world.run_until(10 * SECOND, |world| world.installed() == [0] && world.is_settled()));
+
+    world.set_disk(0, Condition::Stands);
+    world.act(0, Process::run_command);
+
+    assert!(!world.run_until(30 * SECOND, |world| world.primaries().is_empty()));
+    finish(world);
+}
+
+#[test]
+fn disks_that_are_all_slow_only_delay_the_replies() {
+    const COMMANDS: usize = 20;
+    let (mut world, primary) = settled(Setup { log_us: 3 * SECOND, record_us: 6 * SECOND, ..Setup::calm(3) });
+
+    for _ in 0..COMMANDS {
+        world.act(primary, Process::run_command);
+        assert!(!world.run_until(5 * SECOND, |world| world.primaries() != [primary]));
+    }
+    world.run(20 * SECOND);
+
+    assert_eq!(acknowledged(&world), COMMANDS);
+    finish(world);
+}
+
+#[test]
+fn any_member_can_move_the_primary_and_no_command_in_flight_is_lost() {
+    for asked in 0..3 {
+        let (mut world, primary) = settled(Setup::calm(3));
+
+        world.act(primary, Process::run_command);
+        world.act(asked, Process::request_failover);
+
+        assert!(world.run_until(500 * MS, |world| world.primaries().iter().any(|seat| *seat != primary)));
+        assert_eq!(acknowledged(&world), 1);
+        let successor = world.primaries();
+        assert!(!world.run_until(30 * SECOND, |world| world.primaries() != successor));
+        finish(world);
+    }
+}
