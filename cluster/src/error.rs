@@ -26,7 +26,7 @@ pub enum Error {
     /// An argument or a [`Builder`](crate::Builder) option is invalid, or the port or data directory cannot be used.
     Options(String),
     /// The node has not joined its cluster yet. The message lists the members that it contacted and the outcome of each
-    /// attempt. A write also returns this error when a newer process with the same name has replaced the node.
+    /// attempt. A write also returns this error when another process with the same name has its place.
     NotJoined(String),
     /// A stored value does not match the requested type, or a value cannot be serialized as JSON.
     #[non_exhaustive]

@@ -237,6 +237,7 @@ fn export_import_and_watches_wait_until_the_node_has_caught_up() {
     let folder = Folder::new("not-caught-up");
     assert_eq!(Node::start("n1", &["--data-dir", &folder.at("")]).status("PUT", "/keys/early", "1"), 200);
     let one = Node::start("n1", &["--data-dir", &folder.at(""), "--expect-members", "2"]);
+    until("it serves its own data", || one.status("GET", "/keys/early", "") == 200);
 
     let mut watch = one.connect();
     write!(watch, "GET /keys?watch HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
@@ -262,6 +263,7 @@ fn deleting_by_prefix_fails_on_a_node_that_may_be_missing_keys() {
     let folder = Folder::new("prefix-behind");
     assert_eq!(Node::start("n1", &["--data-dir", &folder.at("")]).status("PUT", "/keys/a/1", "1"), 200);
     let node = Node::start("n1", &["--data-dir", &folder.at(""), "--expect-members", "2"]);
+    until("it serves its own data", || node.status("GET", "/keys/a/1", "") == 200);
 
     let done = node.ctl_output(&["delete", "--prefix", "a/"]);
 

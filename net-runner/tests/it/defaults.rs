@@ -174,8 +174,7 @@ fn a_pair_is_told_that_it_stops_when_one_node_is_down() {
     let two = Node::with_redis("n2", &[&one.join("n1")]);
 
     for node in [&one, &two] {
-        node.await_log("while one node is down");
-        assert!(node.body("GET", "/health", "").contains("while one node is down"));
+        until("health warns", || node.body("GET", "/health", "").contains("while one node is down"));
     }
 
     let three = Node::with_redis("n3", &[&one.join("n1")]);

@@ -106,7 +106,7 @@ fn changes_are_streamed_and_health_and_stats_are_served() {
 
     assert_eq!(
         node.json("/health"),
-        json!({"name": "n1", "status": "ok", "detail": "the node is a cluster by itself"})
+        json!({"name": "n1", "status": "ok", "detail": "the node is a cluster by itself", "unreachable": []})
     );
     assert_eq!((node.metric("rumormill_healthy"), node.metric("rumormill_broadcasts_received_total")), (1, 1));
     assert_eq!(node.json("/stats")["broadcasts_received"], 1);
@@ -353,7 +353,7 @@ fn a_replaced_process_rejects_writes_with_a_reason() {
     until("the older one knows", || older.json("/health")["status"] == "replaced");
 
     let (status, text) = older.ask("POST", "/set", "1");
-    assert!(status == 503 && text.contains("has replaced it"), "{status} {text}");
+    assert!(status == 503 && text.contains("has its place in the cluster"), "{status} {text}");
     assert_eq!((older.status("GET", "/ready", ""), older.status("GET", "/live", "")), (503, 200));
 }
 

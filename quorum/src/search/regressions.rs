@@ -109,10 +109,11 @@ fn a_sole_voter_holds_its_replies_once_it_has_voted_for_another_member() {
     };
     assert_eq!(voter(&world), (1, false));
 
-    // The term of `n1` ends, and `n2` claims the next one.
+    // The term of `n1` ends before `n2` can confirm a round, and `n2` claims the next one.
+    world.crash(0);
+    world.start(0);
     world.set_disk(0, Condition::Stands);
-    world.act(0, Process::run_command);
-    assert!(world.run_until(10 * SECOND, |world| world.primaries().is_empty()));
+    world.run(10 * SECOND);
     world.set_disk(1, Condition::Works);
     assert!(world.run_until(40 * SECOND, |world| &*world.process(0).unwrap().voter.follower.leader == "n2"));
 

@@ -512,7 +512,7 @@ fn a_lost_majority_is_replaced_only_when_an_operator_removes_it() {
 }
 
 #[test]
-fn an_empty_node_does_not_found_while_most_of_its_seeds_are_silent() {
+fn empty_nodes_do_not_found_while_one_of_their_seeds_is_silent() {
     let mut world = World::new(3, Disks::Off, 0);
     world.configure =
         |config| config.seeds = (1..=3).map(|port| Seed::Host(format!("127.0.0.1:{port}").into())).collect();
@@ -521,8 +521,13 @@ fn an_empty_node_does_not_found_while_most_of_its_seeds_are_silent() {
     world.until(40, |world| world.is_ready(0));
     assert!(world.ask(0, "SET lock a NX").starts_with("-LOADING"));
 
-    // With two of the three seeds, a primary is elected.
-    world.restart([1]);
+    // Both may have lost their data, so even two of the three seeds are not enough.
+    world.revive(1);
+    world.until(40, |world| world.is_ready(1));
+    assert!(world.ask(1, "SET lock a NX").starts_with('-'));
+
+    world.restart([2]);
+    assert_eq!(world.ask(1, "SET lock a NX"), "+OK");
 }
 
 #[test]

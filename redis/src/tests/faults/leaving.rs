@@ -126,7 +126,8 @@ fn voters_that_leave_together_take_turns() {
 fn a_library_member_whose_leave_is_refused_stops_in_time_and_remains_a_member() {
     let _log = Log::capture();
     let mut world = World::new(3, Disks::On, 0);
-    world.restart(0..2);
+    world.revive(0);
+    world.revive(1);
 
     // The third voter has no primary mode, like a member that embeds the library.
     world.mode = PrimaryMode::Off;
@@ -136,4 +137,17 @@ fn a_library_member_whose_leave_is_refused_stops_in_time_and_remains_a_member() 
     let results = world.shut_down(&[2]);
     assert_matches!(&results[0], Err(Error::LeaveRefused(why)) if why.contains("remove n2"), "{results:?}");
     assert_eq!(world.node(0).members(), ["n1", "n2", "n3"]);
+}
+
+#[test]
+fn only_a_pair_that_lasts_is_warned_of_in_the_log() {
+    let log = Log::capture();
+    let mut world = World::with_voters(3);
+    world.run(70);
+    assert_eq!(log.count("a cluster of two"), 0);
+
+    assert!(world.leave(2).contains("leave_ok"));
+    world.run(70);
+
+    assert_eq!(log.count("a cluster of two"), 2);
 }
