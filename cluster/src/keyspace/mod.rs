@@ -217,7 +217,10 @@ impl Keyspace {
             if !is_observed {
                 member.skip_data_events();
             }
-            let Some(event) = member.poll_event() else { break };
+            let Some(event) = member.poll_event() else {
+                member.extend_event_queue(self.changelog.exports.events_needed());
+                break;
+            };
             let Event::Changed { change: Applied::Written { key, .. } | Applied::Deleted { key }, by } = event else {
                 if let Event::Changed { change: Applied::Member { node, is_in }, by } = event {
                     on_membership(node, is_in, by);

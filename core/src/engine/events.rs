@@ -93,6 +93,15 @@ impl<S: Storage> Events<S> {
         self.removed_keys = S::Chosen::new(S::StagedBytes::with_limit(REMOVED_KEYS_BYTES));
     }
 
+    /// Lets the queue grow to `limit` events beyond its `usual` slots, or shrinks it again. It has to be empty.
+    fn set_limit(&mut self, usual: usize, limit: usize) {
+        let limit = limit.max(usual);
+        if S::ADJUSTABLE && self.waiting == 0 && limit != self.slots.limit() {
+            self.slots = S::PerEvent::with_limit(limit);
+            self.slots.fill_to(usual, Queued::Settled);
+        }
+    }
+
     /// Whether events are queued and none was dropped, which suggests that the driver is polling them.
     pub(crate) fn is_awaiting_poll(&self) -> bool {
         self.waiting > 0 && self.missed == 0
@@ -110,6 +119,11 @@ impl<S: Storage> Events<S> {
     }
 
     pub(crate) fn push(&mut self, event: Queued) {
+        // A ring that has wrapped cannot grow at its end.
+        if S::ADJUSTABLE && self.first == 0 && self.waiting > 0 && self.waiting == self.slots.len() {
+            let _ = self.slots.push(event);
+        }
+
         // To preserve order, every event after a dropped one is dropped too, until `pop` has reported the gap.
         let has_space = Self::HAS_SLOTS && self.missed == 0 && self.waiting < self.slots.len();
 
@@ -179,8 +193,8 @@ impl<S: Storage> Events<S> {
     pub(super) fn pop(&mut self) -> Option<Queued> {
         if self.waiting > 0 {
             let event = self.slots.get(self.first).copied();
-            self.first = self.ring_index(1);
             self.waiting -= 1;
+            self.first = if S::ADJUSTABLE && self.waiting == 0 { 0 } else { self.ring_index(1) };
             return event;
         }
 
@@ -260,6 +274,11 @@ impl<S: Product> Engine<S> {
             self.reports_all_deletions = false;
             self.purge_tombstones();
         }
+    }
+
+    /// See [`ServiceApi::extend_event_queue`](crate::ServiceApi::extend_event_queue).
+    pub(crate) fn extend_event_queue(&mut self, limit: usize) {
+        self.events.set_limit(self.limits.events, limit);
     }
 
     /// See [`ServiceApi::skip_data_events`](crate::ServiceApi::skip_data_events).

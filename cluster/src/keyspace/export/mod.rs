@@ -21,6 +21,8 @@ use reader::Reader;
 
 /// The exports that may run at once. They share one allowance of memory.
 const EXPORTS_MAX: usize = 2;
+/// The entries that one commit may change during an export. The core needs up to 24 bytes for each.
+const CHANGES_PER_COMMIT_MAX: usize = 1 << 18;
 
 /// Identifies an export, and keeps it running.
 #[derive(Clone, Debug)]
@@ -101,6 +103,12 @@ impl Exports {
     /// Whether [`Exports::note_change`] needs the store's events.
     pub(super) fn is_active(&self) -> bool {
         !self.0.is_empty()
+    }
+
+    /// How many events the core has to be able to queue. A watch can start again after a gap, but an export would meet
+    /// the next large command too.
+    pub(super) fn events_needed(&self) -> usize {
+        if self.is_active() { CHANGES_PER_COMMIT_MAX } else { 0 }
     }
 
     /// Records that the entry of the store with this key was written or deleted.

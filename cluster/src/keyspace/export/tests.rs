@@ -434,10 +434,28 @@ fn a_key_that_a_compaction_moves_behind_the_pass_is_exported() {
 }
 
 #[test]
+fn an_export_follows_commits_that_would_overflow_the_usual_queue() {
+    let mut fixture = Fixture::new();
+    fixture.set_strings(MANY, b"old");
+    let mut values = [b"first", b"other"].into_iter();
+
+    let lines = fixture.export_while(MEMORY, |fixture| {
+        fixture.apply_events();
+        if let Some(value) = values.next() {
+            fixture.set_strings(2 * EVENTS, value);
+        }
+    });
+
+    assert_eq!(values.len(), 0);
+    fixture.assert_is_current(&lines.unwrap());
+}
+
+#[test]
 fn an_export_is_aborted_if_it_misses_changes() {
     let mut fixture = Fixture::new();
     fixture.set_strings(MANY, b"old");
 
+    // The queue only grows once the events have been applied again.
     let overflowed = fixture.export_while(MEMORY, |fixture| fixture.set_strings(EVENTS + 1, b"new"));
     assert_eq!(overflowed, Err(Abort::MissedChanges));
 

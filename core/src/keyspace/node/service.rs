@@ -84,6 +84,10 @@ pub trait ServiceApi<S: Application> {
     /// O(1) per event, whereas [`Member::poll_event`] has to look up each change.
     fn skip_data_events(&mut self);
 
+    /// Lets the event queue grow to `limit` events, if that is above [`Limits::events`](crate::storage::Limits::events).
+    /// It has no effect while events are queued. Heap storage only.
+    fn extend_event_queue(&mut self, limit: usize);
+
     // Memory
 
     /// Limits the memory of the store, in addition to its capacities. Heap storage only.
@@ -318,6 +322,10 @@ impl<S: Application> ServiceApi<S> for Member<S> {
 
     fn skip_data_events(&mut self) {
         self.engine.skip_data_events();
+    }
+
+    fn extend_event_queue(&mut self, limit: usize) {
+        self.engine.extend_event_queue(limit);
     }
 
     fn set_store_budget(&mut self, budget: StoreBudget) {
