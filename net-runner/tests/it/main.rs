@@ -18,6 +18,7 @@ mod migration;
 mod named;
 mod one_server;
 mod operations;
+mod procedures;
 mod proxies;
 mod recovery;
 mod redis_clients;
