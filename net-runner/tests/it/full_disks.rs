@@ -121,7 +121,10 @@ fn a_voter_leaves_beside_a_full_disk_only_if_writes_continue() {
         let leave = |wait| leaver.ctl_output(&["leave", "--wait", wait]);
         let full = &nodes[size - 2];
         fill_disk(full);
-        until("the disk rejects a write", || full.status("PUT", "/keys/a", "1") != 200);
+        until("the disk rejects a write", || {
+            full.status("PUT", "/keys/a", "1");
+            !full.is_ready()
+        });
 
         // With fewer than five members, the leave is refused for as long as the disk is full.
         if size < 5 {
