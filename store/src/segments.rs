@@ -109,8 +109,9 @@ impl Segments {
 
     /// Frees the segments before the one in which record `oldest_needed` starts, but none from `sealed_place` on.
     pub(crate) fn free_obsolete(&mut self, disk: &dyn Disk, oldest_needed: u64, sealed_place: u64) {
-        let needed_place = self.segment_of(oldest_needed, u64::MAX).unwrap_or(0);
-        let first_kept = needed_place.min(sealed_place) / SEGMENT;
+        // This runs after every sync, so it must not visit the segments that stay.
+        let started = self.used.iter().take_while(|(_, segment)| segment.first_record <= oldest_needed);
+        let first_kept = started.last().map_or(0, |(number, _)| *number).min(sealed_place / SEGMENT);
         while let Some(oldest) = self.used.first_entry()
             && *oldest.key() < first_kept
         {

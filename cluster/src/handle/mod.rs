@@ -117,7 +117,6 @@ enum Standpoint {
     /// For the local replica.
     Replica,
     /// For the cluster. Requests fail with [`OpError::NotPrimary`] on any other node than the primary.
-    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP API has such requests"))]
     Primary,
 }
 

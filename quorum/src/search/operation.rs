@@ -66,3 +66,24 @@ fn any_member_can_move_the_primary_and_no_command_in_flight_is_lost() {
         finish(world);
     }
 }
+
+#[test]
+fn each_entry_reaches_each_follower_once() {
+    let (mut world, primary) = settled(Setup { message_bytes: 1 << 20, ..Setup::calm(3) });
+    let run_commands = |world: &mut World| {
+        for _ in 0..1_000 {
+            world.act(primary, Process::run_write);
+            world.run(20 * MS);
+        }
+    };
+    let repeated =
+        |world: &World| (0..3).map(|seat| world.process(seat).unwrap().member().stats().entries_known).sum::<u64>();
+
+    // The role of the relay may first have to come round to the primary.
+    run_commands(&mut world);
+    let before = repeated(&world);
+    run_commands(&mut world);
+
+    let repeats = repeated(&world) - before;
+    assert!(repeats < 50, "{repeats} repeats of 1,000 entries");
+}

@@ -46,6 +46,7 @@ impl<R> Voter<R> {
             leader.own_line = own_line;
             leader.update_window(member);
         }
+        member.keep_relay_role(self.role.leader().is_some());
         // Rule *Window*: gossip keeps the unconfirmed changes together.
         member.set_unconfirmed(self.unconfirmed(member).filter(|_| Rule::Window.is_on()));
     }

@@ -11,7 +11,7 @@
     histories   the requests of Redis and HTTP clients on all nodes are linearizable in those faults, by Porcupine
     failover    pauses and lost writes, beside Redis with Sentinel
     throughput  direct and forwarded clients, beside --baseline and Redis with WAIT 1 after each write
-    writes      SET and HTTP PUT with disks, beside a Redis with two replicas and appendfsync always
+    writes      each family of commands and HTTP PUT, beside a Redis with two replicas and appendfsync always
     reads       GET and a mix with a tenth of writes, over Redis and HTTP, beside --baseline
     returns     how long a former primary with a million keys takes to drop a command, beside Redis
 

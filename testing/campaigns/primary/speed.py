@@ -14,13 +14,28 @@ from groups import HOSTS, PASSWORD, Group, Nodes, Sentinels, connect, heal, isol
 
 VALUE_BYTES = 100
 KEYS = 1_000_000
+VALUE = "x" * VALUE_BYTES
 # The title, the clients, the depth of their pipelines, and the number of requests.
-LOADS = [("50 clients", 50, 1, 60_000), ("50 clients, -P 16", 50, 16, 400_000), ("one client", 1, 1, 3_000)]
+LOADS = [("50 clients", 50, 1, 30_000), ("50 clients, -P 16", 50, 16, 200_000), ("one client", 1, 1, 2_000)]
+# One write of each family. redis-benchmark replaces __rand_int__ by one of 100,000 numbers.
+WRITES = {
+    "SET": ["SET", "key:__rand_int__", VALUE],
+    "INCR": ["INCR", "counter:__rand_int__"],
+    "HSET": ["HSET", "hash", "field:__rand_int__", VALUE],
+    "SADD": ["SADD", "set", "member:__rand_int__"],
+    "ZADD": ["ZADD", "ranking", "__rand_int__", "member:__rand_int__"],
+    "EVAL": ["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1", "script:__rand_int__", VALUE],
+}
+GET = ["GET", "key:__rand_int__"]
+
+
+def command_rate(command: list[str], host: str, clients: int, depth: int, requests: int) -> float:
+    options = f"-h {host} -a {PASSWORD} -r 100000 -c {clients} -P {depth} -n {requests} --csv"
+    return float(subprocess.check_output(["redis-benchmark", *options.split(), *command], text=True).split('"')[-14])
 
 
 def set_rate(host: str, clients: int, depth: int, requests: int) -> float:
-    options = f"-h {host} -a {PASSWORD} -t set -d {VALUE_BYTES} -r 100000 -c {clients} -P {depth} -n {requests} --csv"
-    return float(subprocess.check_output(["redis-benchmark", *options.split()], text=True).split('"')[-14])
+    return command_rate(WRITES["SET"], host, clients, depth, requests)
 
 
 def put_rate(host: str, clients: int, requests: int, body: Path) -> float:
@@ -40,29 +55,31 @@ def print_medians(rates: dict[str, list[float]]) -> None:
 
 
 def compare_writes(folder: Callable[[], Path], program: Path, runs: int) -> None:
-    """Prints the median rates. The servers take turns, so that both meet the same state of the machine."""
+    """Prints the median rates of each family of commands. The servers take turns, so that both meet the same state of
+    the machine."""
     rates: dict[str, list[float]] = {}
     body = folder() / "body"
-    body.write_text("x" * VALUE_BYTES)
+    body.write_text(VALUE)
+
+    def measure(server: str, host: str, commands: dict[str, list[str]]) -> None:
+        for (name, command), (title, *load) in itertools.product(commands.items(), LOADS):
+            rates.setdefault(f"{title}: {name}: {server}", []).append(command_rate(command, host, *load))
 
     for _ in range(runs):
         with Nodes(folder(), program) as nodes:
-            for place, host in [("primary", nodes.primary()), ("follower", follower(nodes))]:
-                for title, clients, depth, requests in LOADS:
-                    rate = set_rate(host, clients, depth, requests)
-                    rates.setdefault(f"{title}: SET at the {place}", []).append(rate)
-                    if depth == 1:
-                        rate = put_rate(host, clients, requests, body)
-                        rates.setdefault(f"{title}: PUT at the {place}", []).append(rate)
+            measure("the primary", nodes.primary(), WRITES | {"GET": GET})
+            measure("a follower", follower(nodes), {"SET": WRITES["SET"]})
+            for server, host in [("the primary", nodes.primary()), ("a follower", follower(nodes))]:
+                for title, clients, _, requests in (load for load in LOADS if load[2] == 1):
+                    rate = put_rate(host, clients, requests, body)
+                    rates.setdefault(f"{title}: HTTP PUT: {server}", []).append(rate)
         with Sentinels(folder()) as servers:
-            for title, *load in LOADS:
-                rates.setdefault(f"{title}: Redis", []).append(set_rate(servers.primary(), *load))
+            measure("Redis", servers.primary(), WRITES | {"GET": GET})
     print_medians(rates)
 
 
 def get_rate(host: str, clients: int, depth: int, requests: int) -> float:
-    options = f"-h {host} -a {PASSWORD} -t get -r 100000 -c {clients} -P {depth} -n {requests} --csv"
-    return float(subprocess.check_output(["redis-benchmark", *options.split()], text=True).split('"')[-14])
+    return command_rate(GET, host, clients, depth, requests)
 
 
 def mixed_rate(host: str) -> float:
@@ -86,7 +103,7 @@ def compare_reads(folder: Callable[[], Path], programs: dict[str, Path], runs: i
     """Prints the median rates of 50 clients. The programs take turns."""
     rates: dict[str, list[float]] = {}
     body = folder() / "body"
-    body.write_text("x" * VALUE_BYTES)
+    body.write_text(VALUE)
 
     for _, (name, program) in itertools.product(range(runs), programs.items()):
         with Nodes(folder(), program) as nodes:
@@ -111,7 +128,7 @@ def time_return(group: Group, is_back: Callable[[str], bool]) -> float:
     old = group.primary()
     with connect(old).pipeline(transaction=False) as pipeline:
         for key in range(KEYS):
-            pipeline.set(f"key:{key:016}", "x" * VALUE_BYTES)
+            pipeline.set(f"key:{key:016}", VALUE)
             if key % 1_000 == 999:
                 pipeline.execute()
     until("all servers have the keys", lambda: connect(old).wait(2, 1_000) == 2)

@@ -41,7 +41,8 @@ def value(entry: dict[str, Any]) -> Any:
 
 def local_keys(node: ForwardingService) -> Keys | None:
     """Reads the node's own replica over HTTP. Redis commands would be forwarded to the primary."""
-    listed = node.get("/keys")
+    # 0.2.0 always reads locally, and rejects the parameter.
+    listed = node.get("/keys?stale") or node.get("/keys")
     return listed and {entry["key"]: value(entry) for entry in listed["entries"]}
 
 

@@ -3,7 +3,7 @@
 use crate::causality::{RowId, Rows};
 use crate::gossip::{Cause, Gossip, Reasons, Want};
 use crate::id::NodeIndex;
-use crate::storage::Storage;
+use crate::storage::{HeapFlag, Storage};
 use crate::time::Instant;
 
 /// Requests a message that carries everything the receiver is missing and asks for a reply.
@@ -82,5 +82,9 @@ impl<S: Storage> Gossip<S> {
     /// this node or is not a member.
     pub(crate) fn copy_to_one(&mut self, peer: NodeIndex) {
         self.request(peer, copy(Cause::Request));
+    }
+
+    pub(crate) fn keep_relay_role(&mut self, keeps: bool) {
+        self.shared.keeps_relay_role = HeapFlag::new(keeps);
     }
 }

@@ -125,7 +125,7 @@ impl<S: Storage> Relay<S> {
     /// schedule. The role does not rotate while any peer is suspected, because that peer might be the next relay.
     /// Nor does it rotate between sites, where a hand-over would take longer than many flushes.
     fn rotate_relay(&mut self, shared: &mut Shared<S>, now: Instant) {
-        if self.has_sites() {
+        if self.has_sites() || shared.keeps_relay_role.is_on() {
             return;
         }
 

@@ -135,6 +135,10 @@ pub trait ServiceApi<S: Application> {
     /// connection to the member is restored. Does nothing for this node itself or for an unknown index.
     fn copy_now_to(&mut self, member: NodeIndex);
 
+    /// Makes this node keep the role of the relay once it has it. If a node copies its changes to all members itself,
+    /// any other relay only repeats them. Heap storage only.
+    fn keep_relay_role(&mut self, keeps: bool);
+
     /// The sequence number up to which another member is known to store this node's changes. O(1).
     #[must_use]
     fn acknowledged_by(&self, member: NodeIndex) -> u64;
@@ -367,6 +371,10 @@ impl<S: Application> ServiceApi<S> for Member<S> {
 
     fn copy_now_to(&mut self, member: NodeIndex) {
         self.engine.gossip.copy_to_one(member);
+    }
+
+    fn keep_relay_role(&mut self, keeps: bool) {
+        self.engine.gossip.keep_relay_role(keeps);
     }
 
     fn acknowledged_by(&self, member: NodeIndex) -> u64 {
