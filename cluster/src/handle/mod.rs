@@ -579,6 +579,10 @@ impl Handle {
 
     /// Opens a byte stream to the Redis primary. Returns `None` if the member is unreachable.
     pub async fn open_stream(&self, primary: Arc<str>) -> Option<Stream> {
+        // The clients of a backup that is being tested must not reach the live data.
+        if self.status().peers().is_replaced {
+            return None;
+        }
         let (reply, stream) = oneshot::channel();
         self.0.peer_commands.send(PeerCommand::OpenStream(primary, reply)).await.ok()?;
         stream.await.ok()

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use rumormill_core::storage::{Heap, Storage as _};
-use rumormill_core::{Node, Options};
+use rumormill_core::storage::{Heap, ID_BYTES_MAX, Storage as _, TEXT_BYTES_MAX};
+use rumormill_core::{Node, Options, RecoveryError};
 use rumormill_store::Salvage;
 
 use crate::config::Config;
@@ -52,7 +52,10 @@ pub fn export_directory(
 ) -> Result<Option<String>, String> {
     let log = Salvage::open(folder).map_err(|why| why.to_string())?;
     let memory = MemoryOptions { max_memory: Some(UNLIMITED_BYTES), ..MemoryOptions::default() };
-    let memory = Memory::derive(memory, core.limits.get_or_insert(Heap::LIMITS));
+    let limits = core.limits.get_or_insert(Heap::LIMITS);
+    limits.text_bytes = TEXT_BYTES_MAX;
+    limits.id_bytes = ID_BYTES_MAX;
+    let memory = Memory::derive(memory, limits);
     // The log may have any number of members, as one with eviction does.
     let config =
         Config { memory: Some(memory), evict_after: Some(std::time::Duration::MAX), ..Config::new(log.node(), core) };
@@ -65,12 +68,18 @@ pub fn export_directory(
     let mut damage = Damage::default();
     let read = log.read(|number, batch| {
         damage.note(number, batch.is_some());
-        recovery.read(number, batch.unwrap_or_default())
+        recovery.read(number, batch.unwrap_or_default()).map_err(|why| match why {
+            RecoveryError::OtherMembers => "the log is that of a Maelstrom node with peers".into(),
+            why => why.to_string(),
+        })
     });
     let now = config.clock.now();
     let recovered =
         read.map_err(|why| why.to_string()).and_then(|()| recovery.finish(now).map_err(|why| why.to_string()));
-    recovered.map_err(|why| format!("{}: {}", folder.display(), damage.describe().unwrap_or(why)))?;
+    recovered.map_err(|why| {
+        let damage = damage.describe().map_or_default(|damage| format!("; {damage}"));
+        format!("nothing was exported from {}: {why}{damage}", folder.display())
+    })?;
 
     let member = node.member().ok_or("the log belongs to no cluster")?;
     let time = Time { now, unix_ms: config.clock.wall_us() / 1_000 };

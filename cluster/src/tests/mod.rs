@@ -241,6 +241,21 @@ impl Guest {
 }
 
 #[tokio::test]
+async fn a_process_on_a_copy_gives_way_to_its_original_whichever_connects_first() {
+    let cluster = Cluster::default();
+    let _one = cluster.start("n1", &[]);
+    let guest = Guest::new(&cluster, key("n2"));
+    let of_original = Guest::hello_at("n2", 1, None);
+    let newer: Hello = crate::protocol::decode(&Guest::hello_at("n2", 2, None)).unwrap();
+    let of_copy = Bytes::from(encode(&Hello { is_copy: true, ..newer }));
+
+    let _copy = guest.connect(of_copy.clone()).await;
+    let _original = guest.connect(of_original).await;
+
+    assert_eq!(guest.greet(of_copy).await, Err(Disconnect::Closed(CloseReason::Copy)));
+}
+
+#[tokio::test]
 async fn a_stranger_gets_no_data_and_is_counted_by_reason() {
     let cluster = Cluster::default();
     let one = cluster.start("n1", &[]);

@@ -28,6 +28,7 @@ struct Batch {
     numbers: Vec<usize>,
     /// The number of fields and members.
     entries: usize,
+    /// All lines are counters, or none, so that a failover keeps no other line from being sent again.
     has_counters: bool,
 }
 
@@ -96,6 +97,9 @@ impl<'a> Writer<'a> {
         let first = start.next();
         let is_single = start.next().is_none();
         if is_single && let Some(Ok(line)) = &first {
+            if is_counter(line) != self.for_import.has_counters {
+                self.flush().await;
+            }
             self.for_import.push(number, line);
             if self.for_import.is_full() {
                 self.flush().await;
