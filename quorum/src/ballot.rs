@@ -191,7 +191,7 @@ pub struct Standing {
     pub is_incomplete: bool,
     #[serde(rename = "disk_full", skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_full: bool,
-    /// The seconds that the member's latest sync has taken, or 0 for an ordinary time.
+    /// The seconds that the member's recent syncs have taken, or 0 for an ordinary time.
     #[serde(skip_serializing_if = "is_zero")]
     pub sync_s: u64,
     /// While the member reaches no primary: the term and the id of the latest round that its process has confirmed.

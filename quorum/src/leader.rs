@@ -70,6 +70,10 @@ pub struct Traffic {
     pub is_transmitting: bool,
     /// A client is waiting for [`Voter::copies`](crate::Voter::copies).
     pub awaits_copies: bool,
+    /// Further commands have arrived, and should share the next round.
+    pub is_gathering: bool,
+    /// The longest round trip of the network to a member, in microseconds.
+    pub network_us: Option<u64>,
 }
 
 /// The replies of one batch of commands. Each connection has a bounded number.
@@ -161,6 +165,9 @@ pub(crate) struct Leader<R> {
     /// When a long transfer was last in flight.
     transmitted_at: u64,
     round_trip_us: u64,
+    /// The batches that were waiting when a round was last confirmed, and when that was.
+    busy_batches: usize,
+    released_at: u64,
     /// See [`EXTENSION_PER_CHANGE_US`].
     extension_us: u64,
 
@@ -216,6 +223,8 @@ impl<R> Leader<R> {
             progress_at: 0,
             transmitted_at: 0,
             round_trip_us: 0,
+            busy_batches: 0,
+            released_at: 0,
             extension_us: 0,
             unsent: VecDeque::new(),
             sent: VecDeque::new(),
@@ -366,10 +375,10 @@ impl<R> Leader<R> {
             || self.is_window_filling(member);
         let awaits_answers = !self.is_blocked && (self.confirmed_id < self.awaited_id || self.awaits_ceiling);
 
-        let interval_us = if self.is_urgent || (has_writes && !awaits_answers) {
+        let interval_us = if self.is_urgent {
             0
         } else if has_writes {
-            (self.round_trip_us / 2).clamp(BATCH_INTERVAL_US, RETRY_INTERVAL_US)
+            self.write_interval_us(awaits_answers, member)
         } else if awaits_answers {
             RETRY_INTERVAL_US
         } else {
@@ -379,6 +388,26 @@ impl<R> Leader<R> {
 
         let has_spared_followers = self.broadcast_at < self.sent_at;
         if has_spared_followers { due_at.min(self.broadcast_at + SPARE_INTERVAL_US) } else { due_at }
+    }
+
+    /// The time from the latest request to the round for the writes that wait.
+    ///
+    /// Rounds can overlap on the network, but a disk syncs one batch at a time. Where disks take most of the time, few
+    /// large rounds are therefore faster. The next one then waits for the one in flight, and briefly for the clients that
+    /// have just got their replies, which usually write again.
+    fn write_interval_us(&self, awaits_answers: bool, member: &Member<Heap>) -> u64 {
+        let is_disk_bound = self.traffic.network_us.is_some_and(|us| 2 * us < self.round_trip_us);
+        if awaits_answers {
+            let usual_us = if is_disk_bound { 2 * self.round_trip_us } else { self.round_trip_us / 2 };
+            return usual_us.clamp(BATCH_INTERVAL_US, RETRY_INTERVAL_US);
+        }
+
+        let expects_more = (1..self.busy_batches).contains(&self.unsent.len()) && !self.is_window_filling(member);
+        if is_disk_bound && expects_more {
+            (self.released_at + self.round_trip_us / 4).saturating_sub(self.sent_at)
+        } else {
+            0
+        }
     }
 
     /// The followers that get the next request: all, or those with the latest confirmations that make a quorum with
@@ -578,7 +607,10 @@ impl<R> Leader<R> {
     /// Rule *Confirmation*: releases the replies of the confirmed rounds. A blocked leader also drops the other
     /// waiters, which makes their batches fail, except for reads, and for deletions from a full store.
     fn release_replies(&mut self, now: u64) {
+        let batches = self.sent.len() + self.unsent.len();
         while let Some((id, waiter)) = self.sent.pop_front_if(|(id, _)| *id <= self.confirmed_id || self.is_blocked) {
+            self.busy_batches = batches;
+            self.released_at = now;
             // The id of a round is also the time at which it was sent.
             self.round_trip_us = now.saturating_sub(id);
 

@@ -48,7 +48,7 @@ impl Quorum {
     pub(crate) fn end_batch(
         &mut self,
         has_replies: bool,
-        member: &Member<Heap>,
+        member: &mut Member<Heap>,
         started: Instant,
     ) -> Option<oneshot::Receiver<()>> {
         let mut confirmation = None;
@@ -62,7 +62,7 @@ impl Quorum {
     }
 
     /// Like [`Quorum::end_batch`], for a single request that has brought its own channel.
-    pub(crate) fn end_request(&mut self, confirmed: Confirmed, member: &Member<Heap>, started: Instant) {
+    pub(crate) fn end_request(&mut self, confirmed: Confirmed, member: &mut Member<Heap>, started: Instant) {
         // The client may have gone.
         let confirm = |confirmed: Option<Confirmed>| _ = confirmed.map(|confirmed| confirmed.send(()));
         let mut unheld = Some(confirmed);

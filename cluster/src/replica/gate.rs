@@ -90,7 +90,7 @@ impl Replica {
 
     /// Sends `confirmed` once the result of a request that has run may be used. It may have read any key.
     pub(super) fn end_request(&mut self, confirmed: Option<Confirmed>, now: Now) {
-        if let Some((confirmed, member)) = confirmed.zip(self.node.member()) {
+        if let Some((confirmed, member)) = confirmed.zip(self.node.member_mut()) {
             self.quorum.voter.note_read(None::<std::iter::Empty<_>>, member);
             self.quorum.end_request(confirmed, member, now.at);
         }
@@ -132,7 +132,9 @@ impl JobContext<'_> {
         if !self.quorum.gates_commands() {
             return Ok(());
         }
-        self.quorum.admit_command(Write::Command(command).kind(), self.member, self.now)
+        self.quorum.admit_command(Write::Command(command).kind(), self.member, self.now)?;
+        self.quorum.voter.overlap_syncs(self.member);
+        Ok(())
     }
 
     /// Whether the replica is new, and is missing data that this node has served before.

@@ -1,7 +1,8 @@
 //! Writes batches for the disk, and commits their changes once they are durable.
 //!
 //! *Durable, then visible.* A local change is staged, written by the driver, and merged into the state when the driver
-//! confirms the write. Only then is it gossiped. An unconfirmed change is never visible.
+//! confirms the write. Only then is it gossiped. An unconfirmed change is never visible, unless the driver lets
+//! it [skip staging](crate::ServiceApi).
 
 use super::{Engine, KeyspaceState};
 use crate::gossip::DotRange;

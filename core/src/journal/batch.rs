@@ -3,7 +3,7 @@
 use super::places::Places;
 use super::record::{Writer, version};
 use super::{Batch, Clocks, InFlight, Incarnation, Journal};
-use crate::causality::{Causality, Range, RowId, Rows};
+use crate::causality::{Causality, Dot, Range, RowId, Rows};
 use crate::keyspace::journal as keyspace;
 use crate::output::{Sink, SinkFull};
 use crate::plain::deadlines::Deadlines;
@@ -60,6 +60,7 @@ impl<S: Product> Journal<S> {
             writer.packed_purge_record(&self.purged);
         }
 
+        self.write_unstaged(&mut writer, replica, transactions);
         let has_all_new_entries = self.write_new_entries(&mut writer, replica, deadlines);
         let is_complete = self.write_state(&mut writer, replica, deadlines);
 
@@ -172,6 +173,30 @@ impl<S: Product> Journal<S> {
 
         writer.changes(self.places.name(&replica.causality, own), replica.own_seq() + 1, replica.staged_bytes());
         for range in transactions.iter().filter(|range| range.row == own && range.after >= replica.own_seq()) {
+            writer.purge_record([keyspace::transaction(&replica.causality, *range)].into_iter());
+        }
+    }
+
+    /// Writes the local changes that have skipped staging. They are never split between batches, so that a crash leaves
+    /// each transaction whole or absent.
+    fn write_unstaged<W: Sink>(&mut self, writer: &mut Writer<'_, W>, replica: &Replica<S>, transactions: &[Range]) {
+        let Some(demand) = self.demand.as_deref_mut() else { return };
+        demand.unstaged_before = demand.unstaged.take();
+        let Some(Dot { row, seq }) = demand.unstaged_before.map(|unstaged| unstaged.first) else { return };
+        let after = seq - 1;
+        let frontier = replica.causality.rows.get(row).frontier;
+
+        let logged = demand.logged.as_mut().and_then(|logged| logged.grown_to(row.at(), 0));
+        if let Some(logged) = logged.filter(|logged| **logged >= after) {
+            *logged = frontier;
+        }
+        if self.saved_up_to(row) >= after {
+            self.set_saved(row, frontier);
+        }
+
+        self.write_row(writer, replica, None, Range { row, after, last: u64::MAX }, usize::MAX);
+        self.write_marks(writer, &replica.causality, row, u64::MAX);
+        for range in transactions.iter().filter(|range| range.row == row && range.after >= after) {
             writer.purge_record([keyspace::transaction(&replica.causality, *range)].into_iter());
         }
     }

@@ -495,6 +495,7 @@ impl<S: Storage> Journal<S> {
     #[cold]
     fn undo(&mut self, before: Progress) {
         self.reset_demand();
+        self.return_unstaged();
         self.saved.clear();
         self.saved.extend_all(&self.saved_before);
 

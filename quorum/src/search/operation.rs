@@ -1,6 +1,7 @@
 //! When the role of the primary moves, and when it stays.
 
 use rumormill_sim::Condition;
+use rumormill_sim::seeds::{reseed, seeds};
 
 use super::dice::Dice;
 use super::process::Process;
@@ -39,16 +40,25 @@ fn a_single_node_stays_the_primary_while_its_disk_stands() {
 #[test]
 fn disks_that_are_all_slow_only_delay_the_replies() {
     const COMMANDS: usize = 20;
-    let (mut world, primary) = settled(Setup { log_us: 3 * SECOND, record_us: 6 * SECOND, ..Setup::calm(3) });
+    for seed in seeds(8) {
+        let mut world =
+            World::new(Setup { log_us: 3 * SECOND, record_us: 6 * SECOND, ..Setup::calm(3) }, Dice::new(reseed(seed)));
+        world.settle();
+        let primary = world.primaries()[0];
 
-    for _ in 0..COMMANDS {
-        world.act(primary, Process::run_command);
-        assert!(!world.run_until(5 * SECOND, |world| world.primaries() != [primary]));
+        for _ in 0..COMMANDS {
+            world.act(primary, Process::run_command);
+            assert!(
+                !world.run_until(5 * SECOND, |world| world.primaries() != [primary]),
+                "seed {seed}\n{}",
+                world.outside.log.join("\n")
+            );
+        }
+        world.run(20 * SECOND);
+
+        assert_eq!(acknowledged(&world), COMMANDS, "seed {seed}");
+        finish(world);
     }
-    world.run(20 * SECOND);
-
-    assert_eq!(acknowledged(&world), COMMANDS);
-    finish(world);
 }
 
 #[test]
@@ -86,4 +96,41 @@ fn each_entry_reaches_each_follower_once() {
 
     let repeats = repeated(&world) - before;
     assert!(repeats < 50, "{repeats} repeats of 1,000 entries");
+}
+
+#[test]
+fn rounds_overlap_between_distant_nodes() {
+    const COMMANDS: usize = 400;
+    // A round trip takes 15 ms on average.
+    let (mut world, primary) =
+        settled(Setup { delay_us: 10 * MS, log_us: 1, message_bytes: 1 << 20, ..Setup::calm(3) });
+    world.act(primary, Process::run_small_command);
+    world.run(2 * SECOND);
+
+    let mut waited_ms = 0;
+    for _ in 0..COMMANDS {
+        world.act(primary, Process::run_small_command);
+        waited_ms += world.outside.history.writes.len() - acknowledged(&world);
+        world.run(MS);
+    }
+
+    // In sequence, a command would wait for its own round and on average half of the one before it.
+    let mean_ms = waited_ms as f64 / COMMANDS as f64;
+    assert!(mean_ms < 1.5 * 15.0, "{mean_ms} ms");
+}
+
+#[test]
+fn the_followers_save_a_command_without_waiting_for_the_disk_of_the_primary() {
+    let (mut world, primary) = settled(Setup::calm(3));
+    world.act(primary, Process::run_command);
+    world.run(SECOND);
+    world.set_disk(primary, Condition::Stands);
+
+    world.act(primary, Process::run_small_command);
+    world.run(100 * MS);
+    assert_eq!(acknowledged(&world), 2);
+
+    // The check of the history finds the command, although the disk of the primary has lost it.
+    world.crash(primary);
+    finish(world);
 }

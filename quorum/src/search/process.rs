@@ -364,7 +364,8 @@ impl Process {
 
         let checked = outside.assertions.check_inputs(subject!(self, now), &outside.history);
         outside.heed(self.seat, checked);
-        self.voter.advance(Traffic::default(), self.node.member_mut().unwrap(), now);
+        let traffic = Traffic { network_us: Some(outside.setup.delay_us * 3 / 2), ..Traffic::default() };
+        self.voter.advance(traffic, self.node.member_mut().unwrap(), now);
         if self.directory.is_none() {
             outside.assertions.note_logged(self.seat, frontiers(self.seat, self.member()));
             outside.assertions.note_saved(self.seat, &self.voter.saver.saved.record);

@@ -13,6 +13,8 @@ use crate::time::InstantExt as _;
 const ORDINARY_SYNC_TIME: Duration = Duration::from_millis(250);
 /// A slower sync counts as this many seconds. That keeps a ceiling within the clock skew that members tolerate.
 const SYNC_S_MAX: u64 = 4;
+/// A slow disk has fast syncs too, so its time falls by only a second in this interval.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(15);
 /// A write of the record syncs both of its copies.
 const SYNCS_PER_SAVE: u32 = 2;
 
@@ -23,11 +25,18 @@ pub(super) struct DiskTimes {
     logging_since: Option<Instant>,
     /// See [`Standing::sync_s`](crate::ballot::Standing::sync_s).
     pub(super) sync_s: u64,
+    /// When a sync has last confirmed or changed that.
+    rated_at: Option<Instant>,
 }
 
 impl DiskTimes {
-    fn note_sync(&mut self, time: Duration) {
-        self.sync_s = if time < ORDINARY_SYNC_TIME { 0 } else { (time.as_secs() + 1).min(SYNC_S_MAX) };
+    fn note_sync(&mut self, time: Duration, now: Instant) {
+        let sync_s = if time < ORDINARY_SYNC_TIME { 0 } else { (time.as_secs() + 1).min(SYNC_S_MAX) };
+        let is_outdated = self.rated_at.is_none_or(|at| now.since(at) >= RECOVERY_INTERVAL);
+        if sync_s >= self.sync_s || is_outdated {
+            self.sync_s = sync_s.max(self.sync_s.saturating_sub(1));
+            self.rated_at = Some(now);
+        }
     }
 }
 
@@ -40,14 +49,14 @@ impl<R> Voter<R> {
     /// Call it when the disk has stored or rejected that batch.
     pub fn note_logged(&mut self, now: Instant) {
         if let Some(since) = self.disk.logging_since.take() {
-            self.disk.note_sync(now.since(since));
+            self.disk.note_sync(now.since(since), now);
         }
     }
 
     /// Reports that the latest [`Save`](crate::Save) is durable.
     pub fn handle_saved(&mut self, now: Instant) {
         if let Some(since) = self.saver.unsaved_since {
-            self.disk.note_sync(now.since(since) / SYNCS_PER_SAVE);
+            self.disk.note_sync(now.since(since) / SYNCS_PER_SAVE, now);
         }
         self.saver.handle_saved();
         self.follower.is_due = true;

@@ -5,7 +5,7 @@
 //! [`Voter::hold`].
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Instant, Member, Now};
+use rumormill_core::{Instant, Member, Now, ServiceApi as _};
 
 use super::{Role, Voter};
 use crate::ballot::PrimaryMode;
@@ -58,6 +58,7 @@ pub(super) struct Batch {
     effect: Option<Effect>,
     /// If it has read data on a leader: the latest of this node's changes that it may have seen.
     read_seq: Option<u64>,
+    overlaps_syncs: bool,
 }
 
 impl<R> Voter<R> {
@@ -203,6 +204,25 @@ impl<R> Voter<R> {
         Ok(())
     }
 
+    /// Call it after [`Voter::admit_command`] unless the command relies on a rollback. Until the batch ends, the
+    /// followers may then save its commands at the same time as this node.
+    ///
+    /// Only a round releases their replies, and it counts this node once its disk has them.
+    pub fn overlap_syncs(&mut self, member: &mut Member<Heap>) {
+        let is_confirming = self.role.leader().is_some_and(|leader| !leader.is_blocked);
+        if !self.batch.overlaps_syncs && is_confirming && !self.replica.is_full && self.holds_replies() {
+            self.batch.overlaps_syncs = true;
+            // A leader that becomes blocked answers deletions without a round.
+            self.batch.effect = Some(Effect::Writes);
+            member.skip_staging(true);
+        }
+    }
+
+    /// Whether replies wait for a round that could start now.
+    pub fn is_round_due(&self, member: &Member<Heap>, now: Instant) -> bool {
+        self.role.leader().is_some_and(|leader| !leader.unsent.is_empty() && leader.due_at(member) <= now.as_micros())
+    }
+
     /// Reports that this node's changes after `before` concern only these keys, so that reads of other keys need not
     /// wait for them. Without this call, they concern all keys.
     pub fn note_written<'k>(&mut self, before: u64, keys: impl Iterator<Item = &'k [u8]>, member: &Member<Heap>) {
@@ -224,8 +244,17 @@ impl<R> Voter<R> {
 
     /// Call it after each batch. If its replies have to wait, this calls `reply`, and keeps the result until they may
     /// leave. All its requests must have arrived by `started`.
-    pub fn end_batch(&mut self, has_replies: bool, member: &Member<Heap>, started: Instant, reply: impl FnOnce() -> R) {
-        let Batch { effect, read_seq } = std::mem::take(&mut self.batch);
+    pub fn end_batch(
+        &mut self,
+        has_replies: bool,
+        member: &mut Member<Heap>,
+        started: Instant,
+        reply: impl FnOnce() -> R,
+    ) {
+        let Batch { effect, read_seq, overlaps_syncs } = std::mem::take(&mut self.batch);
+        if overlaps_syncs {
+            member.skip_staging(false);
+        }
         let Role::Leader(leader) = &mut self.role else {
             if effect.is_some() && has_replies {
                 self.holds.push(Some(member.latest_change()), reply());

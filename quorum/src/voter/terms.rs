@@ -113,7 +113,7 @@ impl<R> Voter<R> {
     /// Sends the leader's next request to its followers, including this node. Returns whether one was due.
     fn send_due_request(&mut self, member: &mut Member<Heap>, now: Now) -> bool {
         let Role::Leader(leader) = &mut self.role else { return false };
-        if now.at.as_micros() < leader.due_at(member) {
+        if leader.traffic.is_gathering || now.at.as_micros() < leader.due_at(member) {
             return false;
         }
 

@@ -43,6 +43,8 @@ mod transactions;
 #[cfg(feature = "alloc")]
 mod typed;
 mod unconfirmed;
+#[cfg(feature = "alloc")]
+mod unstaged;
 mod uptime;
 mod wall_clocks;
 
@@ -128,6 +130,9 @@ pub(crate) struct KeyspaceState<S: Storage> {
     unconfirmed: Option<Unconfirmed>,
     /// See [`ServiceApi::written_bytes`](crate::ServiceApi::written_bytes).
     written_bytes: usize,
+    /// See [`ServiceApi::skip_staging`](crate::ServiceApi::skip_staging).
+    #[cfg(feature = "alloc")]
+    may_skip_staging: bool,
     /// See [`ServiceApi::limit_entries`](crate::ServiceApi::limit_entries).
     pub(crate) allowed_bytes: usize,
     pub(crate) needed_bytes: usize,
@@ -158,6 +163,8 @@ impl<S: Storage> KeyspaceState<S> {
             transactions: Transactions::new(),
             unconfirmed: None,
             written_bytes: 0,
+            #[cfg(feature = "alloc")]
+            may_skip_staging: false,
             allowed_bytes: usize::MAX,
             needed_bytes: 0,
             handover_at: NEVER,

@@ -87,7 +87,10 @@ impl<S: Product> Engine<S> {
         let result = body(&mut transaction);
 
         let done = match transaction.end() {
-            Ok(_) if overlay.pending_len() > 0 => self.commit(&mut overlay, clock.now_us, now.at),
+            Ok(_) if overlay.pending_len() > 0 => {
+                let bytes = overlay.bytes() + ENTRY_BYTES * overlay.pending_len();
+                self.unstaged_if_allowed(bytes, now.at, |engine| engine.commit(&mut overlay, clock.now_us, now.at))
+            }
             Ok(has_read_staged) => Ok(Transacted { accepted: None, stamp_us: 0, awaits_disk: has_read_staged }),
             Err(error) => Err(error),
         };
@@ -298,6 +301,18 @@ impl<S: Product> Engine<S> {
     /// [`Engine::write_key`] with the keyspace, where a key may have heads.
     #[inline(never)]
     pub(crate) fn write_keyspace_key(
+        &mut self,
+        key: Value<'_>,
+        value: Option<Value<'_>>,
+        stamp_us: Option<u64>,
+        now: Instant,
+    ) -> Result<(Option<Accepted>, u64), WriteError> {
+        let len = |value| if let Some(Value::Text(text)) = value { text.len() } else { 0 };
+        let bytes = ENTRY_BYTES + len(Some(key)) + len(value);
+        self.unstaged_if_allowed(bytes, now, |engine| engine.write_root(key, value, stamp_us, now))
+    }
+
+    fn write_root(
         &mut self,
         key: Value<'_>,
         value: Option<Value<'_>>,

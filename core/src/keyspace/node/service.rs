@@ -204,6 +204,12 @@ pub trait ServiceApi<S: Application> {
     #[must_use]
     fn is_saved(&self, ticket: u64) -> bool;
 
+    /// While this is on, small transactions and writes of one key are visible and sent at once, as on a node without a
+    /// disk. [`Self::save_now`] covers them like the changes of a peer, and a full disk does not roll them back. Their
+    /// receipts count as committed, so the driver needs a proof of its own that they are durable. Keyspace only.
+    #[cfg(feature = "alloc")]
+    fn skip_staging(&mut self, is_allowed: bool);
+
     /// Sets the changes that are sent in one message, and accepted only in order.
     fn set_unconfirmed(&mut self, unconfirmed: Option<Unconfirmed>);
 
@@ -440,6 +446,11 @@ impl<S: Application> ServiceApi<S> for Member<S> {
 
     fn is_saved(&self, ticket: u64) -> bool {
         self.engine.journal.as_deref().is_none_or(|journal| journal.has_saved(ticket))
+    }
+
+    #[cfg(feature = "alloc")]
+    fn skip_staging(&mut self, is_allowed: bool) {
+        self.engine.skip_staging(is_allowed);
     }
 
     fn set_unconfirmed(&mut self, unconfirmed: Option<Unconfirmed>) {

@@ -178,7 +178,7 @@ impl Overlay {
     }
 
     /// The bytes of all encoded keys and values that were written since the overlay was last emptied.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::keyspace) fn bytes(&self) -> usize {
         self.written_bytes
     }
 

@@ -2,6 +2,7 @@
 
 mod records;
 mod schedules;
+mod unstaged;
 
 use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};

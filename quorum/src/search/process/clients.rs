@@ -40,6 +40,16 @@ impl Process {
 
     /// A Redis command. A node in mode `off` runs it without a term.
     pub(in crate::search) fn run_command(&mut self, outside: &mut Outside) {
+        // The core always stages large commands.
+        let is_large = outside.dice.one_in(8);
+        self.run_sized_command(is_large, outside);
+    }
+
+    pub(in crate::search) fn run_small_command(&mut self, outside: &mut Outside) {
+        self.run_sized_command(false, outside);
+    }
+
+    fn run_sized_command(&mut self, is_large: bool, outside: &mut Outside) {
         let now = self.now(outside);
         if !self.accepts_writes() {
             return;
@@ -47,6 +57,10 @@ impl Process {
         let member = self.node.member_mut().unwrap();
         if let Err(refusal) = self.voter.admit_command(WriteKind::Data, member, now, || now.at) {
             return self.note_write(outside, format_args!("refuses a command: {refusal:?}"));
+        }
+
+        if !is_large {
+            self.voter.overlap_syncs(member);
         }
 
         let term = self.voter.role.leader().and_then(|leader| Some(leader.line.as_ref()?.id));
