@@ -191,6 +191,8 @@ pub struct Standing {
     pub is_incomplete: bool,
     #[serde(rename = "disk_full", skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_full: bool,
+    #[serde(rename = "disk", skip_serializing_if = "std::ops::Not::not")]
+    pub has_disk: bool,
     /// The seconds that the member's recent syncs have taken, or 0 for an ordinary time.
     #[serde(skip_serializing_if = "is_zero")]
     pub sync_s: u64,

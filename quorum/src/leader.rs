@@ -40,6 +40,8 @@ const RETRY_INTERVAL_US: u64 = 50_000;
 /// While a round is in flight, further writes wait for half of its usual time, and at least this long, to share the
 /// next one.
 const BATCH_INTERVAL_US: u64 = 2_000;
+/// The longest wait of a round for clients that are expected to write again.
+const GATHER_US_MAX: u64 = 5_000;
 /// The followers that a quorum does not need get one round in this time, which saves them most of their syncs. If a
 /// needed one stalls, writes wait this long for another.
 const SPARE_INTERVAL_US: u64 = 10_000;
@@ -284,6 +286,13 @@ impl<R> Leader<R> {
         self.has_taken_over() && !self.is_blocked
     }
 
+    /// Whether rounds confirm writes, and every quorum without this node includes a disk.
+    pub(crate) fn may_overlap_syncs(&self, me: &str) -> bool {
+        let is_volatile = |name: &&Arc<str>| ***name != *me && !self.roster.with_disks.contains(*name);
+        let needs_disk = |set: &VoterSet| 2 * set.keys().filter(is_volatile).count() <= set.len();
+        self.is_confirming() && needs_disk(&self.voters.old) && needs_disk(&self.voters.new)
+    }
+
     pub(crate) fn is_window_full(&self, member: &Member<Heap>) -> bool {
         self.is_confirming() && self.window.percent_used(latest_mark(member)) >= 100
     }
@@ -402,12 +411,11 @@ impl<R> Leader<R> {
             return usual_us.clamp(BATCH_INTERVAL_US, RETRY_INTERVAL_US);
         }
 
+        // Timers are too coarse for a part of a shorter round. One slow round must not delay the next for long.
+        let is_worth_waiting = is_disk_bound && self.round_trip_us >= BATCH_INTERVAL_US;
+        let gather_us = (self.round_trip_us / 4).min(GATHER_US_MAX);
         let expects_more = (1..self.busy_batches).contains(&self.unsent.len()) && !self.is_window_filling(member);
-        if is_disk_bound && expects_more {
-            (self.released_at + self.round_trip_us / 4).saturating_sub(self.sent_at)
-        } else {
-            0
-        }
+        if is_worth_waiting && expects_more { (self.released_at + gather_us).saturating_sub(self.sent_at) } else { 0 }
     }
 
     /// The followers that get the next request: all, or those with the latest confirmations that make a quorum with

@@ -30,6 +30,8 @@ pub(crate) struct Roster {
     pub(crate) followers: BTreeSet<Arc<str>>,
     pub(crate) is_transient: Kinds,
     pub(crate) full_disks: FullDisks,
+    /// The other connected members that have a data directory.
+    pub(crate) with_disks: BTreeSet<Arc<str>>,
     /// The longest [`Standing::sync_s`](crate::ballot::Standing::sync_s) of the connected members, in microseconds.
     pub(crate) sync_us: u64,
 }

@@ -46,7 +46,7 @@ enum State {
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Saver {
-    has_disk: bool,
+    pub(crate) has_disk: bool,
     /// The random id of this node's storage. A node that may have lost writes gets a new one.
     pub(crate) storage: u64,
     pub(crate) saved: Saved,

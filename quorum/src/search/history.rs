@@ -319,7 +319,7 @@ impl History {
 #[test]
 fn a_limit_excuses_a_wrong_state_only_if_the_command_has_met_its_cause() {
     let now = Now { at: rumormill_core::Instant::ZERO, wall_us: Some(rumormill_sim::EPOCH_US) };
-    let options = super::setup::Setup { has_disks: false, ..super::setup::Setup::calm(1) }.core_options(1, 1);
+    let options = super::setup::Setup { has_disks: false, ..super::setup::Setup::calm(1) }.core_options(0, 1, 1);
     let new_member = || Member::<Heap>::join_with_options(options, "n1", ["n1"], now).unwrap();
     let term = |term| Some(LineId { family: 1, term });
 
@@ -350,7 +350,7 @@ fn a_limit_excuses_a_wrong_state_only_if_the_command_has_met_its_cause() {
 #[test]
 fn a_read_may_have_a_part_of_the_carried_commands_only_while_the_rest_is_arriving() {
     let now = Now { at: rumormill_core::Instant::ZERO, wall_us: Some(rumormill_sim::EPOCH_US) };
-    let options = super::setup::Setup { has_disks: false, ..super::setup::Setup::calm(1) }.core_options(1, 1);
+    let options = super::setup::Setup { has_disks: false, ..super::setup::Setup::calm(1) }.core_options(0, 1, 1);
     let mut member = Member::<Heap>::join_with_options(options, "n1", ["n1"], now).unwrap();
 
     // Commands 0 and 1 stay unanswered, and the successor's confirmed read has only the marker of command 0.

@@ -4,6 +4,7 @@ use rumormill_sim::Condition;
 use rumormill_sim::seeds::{reseed, seeds};
 
 use super::dice::Dice;
+use super::network::Cut;
 use super::process::Process;
 use super::setup::{MS, SECOND, Seat, Setup};
 use super::world::World;
@@ -133,4 +134,37 @@ fn the_followers_save_a_command_without_waiting_for_the_disk_of_the_primary() {
     // The check of the history finds the command, although the disk of the primary has lost it.
     world.crash(primary);
     finish(world);
+}
+
+#[test]
+fn a_command_waits_for_the_disk_of_the_primary_if_its_followers_have_none() {
+    let mut world = World::new(Setup { first_library: 1, first_diskless: 1, ..Setup::calm(3) }, Dice::new(1));
+    world.settle();
+    world.act(0, Process::run_small_command);
+    world.run(SECOND);
+    world.set_disk(0, Condition::Stands);
+
+    world.act(0, Process::run_small_command);
+    world.run(SECOND);
+
+    assert_eq!(acknowledged(&world), 1);
+}
+
+#[test]
+fn a_slow_round_does_not_delay_the_next_one() {
+    let (mut world, primary) = settled(Setup::calm(3));
+    world.act(primary, Process::run_small_command);
+    world.run(SECOND);
+    world.isolate(&[primary], Cut::Gossip);
+    world.act(primary, Process::run_small_command);
+    world.act(primary, Process::run_small_command);
+    world.run(SECOND);
+    world.heal();
+    assert!(world.run_until(SECOND, |world| acknowledged(world) == 3));
+
+    // Only one of the two clients writes again.
+    world.act(primary, Process::run_small_command);
+    world.run(30 * MS);
+
+    assert_eq!(acknowledged(&world), 4);
 }

@@ -106,7 +106,7 @@ use subject;
 /// Creates a cluster of one, and loads the log, which adds the other members.
 fn build_core(seat: Seat, incarnation: u64, directory: Option<&mut Directory>, outside: &mut Outside) -> Node<Heap> {
     let (name, now) = (NAMES[seat], outside.setup.clocks[seat].read(outside.now_us));
-    let mut node = Node::with_options(outside.setup.core_options(incarnation, outside.dice.roll())).unwrap();
+    let mut node = Node::with_options(outside.setup.core_options(seat, incarnation, outside.dice.roll())).unwrap();
     let Some(directory) = directory else {
         node.join(name, [name], now).unwrap();
         return node;

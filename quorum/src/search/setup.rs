@@ -44,6 +44,8 @@ pub(super) struct Setup {
     /// The number of nodes at the start.
     pub(super) size: usize,
     pub(super) has_disks: bool,
+    /// The nodes from this seat on have none, even if the others do.
+    pub(super) first_diskless: Seat,
     /// The nodes from this seat on embed the library, and have the mode `off`.
     pub(super) first_library: Seat,
     pub(super) clocks: [Clock; SEATS],
@@ -66,6 +68,7 @@ impl Setup {
         Self {
             size,
             has_disks: true,
+            first_diskless: SEATS,
             first_library: SEATS,
             clocks: Default::default(),
             delay_us: 2 * MS,
@@ -86,6 +89,7 @@ impl Setup {
         Self {
             size: dice.pick(&[2, 3, 3, 3, 3, 3, 4, 5]),
             has_disks: !dice.one_in(4),
+            first_diskless: SEATS,
             first_library: dice.pick(&[2, 3, SEATS, SEATS]),
             clocks,
             delay_us: dice.pick(&[MS, 10 * MS, 70 * MS]),
@@ -97,10 +101,14 @@ impl Setup {
         }
     }
 
+    pub(super) fn has_disk(&self, seat: Seat) -> bool {
+        self.has_disks && seat < self.first_diskless
+    }
+
     /// The options that the service gives its core, except for the events, which only its front ends need.
-    pub(super) fn core_options(&self, incarnation: u64, seed: u64) -> Options {
+    pub(super) fn core_options(&self, seat: Seat, incarnation: u64, seed: u64) -> Options {
         let config =
-            Config { strategy: Strategy::Relay, durable: self.has_disks, incarnation, seed, ..Config::default() };
+            Config { strategy: Strategy::Relay, durable: self.has_disk(seat), incarnation, seed, ..Config::default() };
         let mut options = Options::new(config);
         options.limits = Some(Heap::LIMITS);
         options.adaptive_interval = true;

@@ -96,7 +96,7 @@ impl World {
             outside.note(seat, "starts");
             let directory =
                 machine.directory.take().unwrap_or_else(|| Directory::new(&outside.setup, &mut outside.dice));
-            let mut process = Process::start(seat, outside.setup.has_disks.then_some(directory), outside);
+            let mut process = Process::start(seat, outside.setup.has_disk(seat).then_some(directory), outside);
             process.is_origin = machine.is_origin;
             process.has_started_in_line = machine.has_started_in_line;
             machine.process = Some(Box::new(process));

@@ -1,11 +1,14 @@
 //! How long the disks take. Slow ones make answers slow, and only a disk that is much slower than another member's
 //! costs a primary its role.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill_core::Instant;
 
 use super::Voter;
+use crate::ballot::Ballot;
 use crate::leader::{STALL_TIMEOUT_US, SYNCS_PER_STEP};
 use crate::time::InstantExt as _;
 
@@ -66,6 +69,11 @@ impl<R> Voter<R> {
     fn others_sync_us(&self) -> impl Iterator<Item = u64> {
         let standings = self.elector.ballots.values().filter_map(|ballot| ballot.standing.as_ref());
         standings.map(|standing| standing.sync_s.min(SYNC_S_MAX) * 1_000_000)
+    }
+
+    pub(super) fn members_with_disks(&self) -> BTreeSet<Arc<str>> {
+        let has_disk = |ballot: &Ballot| ballot.standing.as_ref().is_some_and(|standing| standing.has_disk);
+        self.elector.ballots.iter().filter(|(_, ballot)| has_disk(ballot)).map(|(name, _)| Arc::clone(name)).collect()
     }
 
     pub(super) fn slowest_sync_us(&self) -> u64 {

@@ -327,6 +327,7 @@ impl<R> Voter<R> {
             followers: followers.map(|link| link.name).chain([Arc::clone(&self.config.name)]).collect(),
             is_transient: self.elector.electorate.is_transient.clone(),
             full_disks,
+            with_disks: self.members_with_disks(),
             sync_us: self.slowest_sync_us(),
         }
     }

@@ -151,6 +151,7 @@ impl<R> Voter<R> {
             voters: Arc::clone(&self.record.voters),
             is_incomplete: self.follower.is_torn() || self.replica.is_full || is_disk_full,
             is_disk_full,
+            has_disk: self.saver.has_disk,
             sync_s: self.disk.sync_s,
             confirmed: self.follower.confirmed.filter(|_| !has_primary).map(Into::into),
             base: self.lineage.descent().base,

@@ -209,8 +209,8 @@ impl<R> Voter<R> {
     ///
     /// Only a round releases their replies, and it counts this node once its disk has them.
     pub fn overlap_syncs(&mut self, member: &mut Member<Heap>) {
-        let is_confirming = self.role.leader().is_some_and(|leader| !leader.is_blocked);
-        if !self.batch.overlaps_syncs && is_confirming && !self.replica.is_full && self.holds_replies() {
+        let is_safe = |leader: &Leader<R>| leader.may_overlap_syncs(&self.config.name) && self.holds_replies();
+        if !self.batch.overlaps_syncs && !self.replica.is_full && self.role.leader().is_some_and(is_safe) {
             self.batch.overlaps_syncs = true;
             // A leader that becomes blocked answers deletions without a round.
             self.batch.effect = Some(Effect::Writes);

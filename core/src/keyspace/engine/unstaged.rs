@@ -5,13 +5,14 @@
 
 use crate::causality::Dot;
 use crate::engine::Engine;
+use crate::journal::Journal;
 use crate::replicated::Product;
 use crate::time::Instant;
 
 /// A larger write is always staged, so that a disk without space for it rejects only that write.
 const WRITE_BYTES_MAX: usize = 256 << 10;
 /// Once this much waits for the next batch, writes are staged again, and so wait for the disk.
-const BACKLOG_BYTES_MAX: usize = 8 << 20;
+const BACKLOG_BYTES_MAX: usize = 2 << 20;
 
 impl<S: Product> Engine<S> {
     /// See [`ServiceApi::skip_staging`](crate::ServiceApi::skip_staging).
@@ -29,10 +30,12 @@ impl<S: Product> Engine<S> {
         now: Instant,
         write: impl FnOnce(&mut Self) -> T,
     ) -> T {
+        // Without space to log the entries that it frees, a write could fail halfway.
+        let keeps_up = |journal: &Journal<S>| journal.unstaged_bytes() < BACKLOG_BYTES_MAX && !journal.is_crowded();
         let is_allowed = self.keyspace.as_deref().is_some_and(|state| state.may_skip_staging)
             && bytes <= WRITE_BYTES_MAX
             && self.replica.is_stage_idle()
-            && self.journal.as_deref().is_some_and(|journal| journal.unstaged_bytes() < BACKLOG_BYTES_MAX);
+            && self.journal.as_deref().is_some_and(keeps_up);
         let first =
             self.replica.own_row().filter(|_| is_allowed).map(|row| Dot { row, seq: self.replica.own_seq() + 1 });
 

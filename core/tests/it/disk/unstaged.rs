@@ -110,11 +110,11 @@ fn writes_wait_for_a_disk_that_stands_once_their_backlog_is_large() {
     let value = [b'x'; 32 << 10];
 
     let mut unstaged = 0;
-    for _ in 0..300 {
+    for _ in 0..100 {
         let ((), receipt) = member.transact(at(1), |keys| keys.set(&key(0), &value, None));
         unstaged += usize::from(member.is_committed(&receipt.unwrap()) == Ok(true));
     }
 
-    // The backlog has 8 MiB, of which the keys take a little.
-    assert!((250..=256).contains(&unstaged), "{unstaged}");
+    // The backlog has 2 MiB, of which the keys take a little.
+    assert!((62..=64).contains(&unstaged), "{unstaged}");
 }
