@@ -22,7 +22,8 @@ WRITES = {
     "SET": ["SET", "key:__rand_int__", VALUE],
     "INCR": ["INCR", "counter:__rand_int__"],
     "HSET": ["HSET", "hash", "field:__rand_int__", VALUE],
-    "SADD": ["SADD", "set", "member:__rand_int__"],
+    # Redis does not sync for a member that it already has, so nearly all are new.
+    "SADD": ["SADD", "set", "__rand_int__:__rand_int__"],
     "ZADD": ["ZADD", "ranking", "__rand_int__", "member:__rand_int__"],
     "EVAL": ["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1", "script:__rand_int__", VALUE],
 }
