@@ -319,9 +319,13 @@ fn the_free_flash_reaches_0_before_a_write_is_rejected_and_returns_after_deletio
         update(&mut fleet, 0, Change::Delete { key: text(key) }).unwrap();
         fleet.radio.fall_silent(MINUTE_MS);
     }
-    // The row's sequence number and the timestamps in the preamble have become longer.
+    // A peer that has repeated a deletion has a row now, whose record has a kind, a node, an epoch and a frontier.
+    const ROW_BYTES: usize = 4;
+    let peer_rows = fleet.device(0).member().replica().causality.rows.iter().count() - 1;
+    // The own frontier and the two timestamps of the preamble can each be a byte longer.
+    const LONGER_NUMBERS: usize = 3;
     let missing = free_at_start - fleet.device(0).free_flash_bytes();
-    assert!(missing < 8, "{missing} bytes have not returned");
+    assert!(missing <= peer_rows * ROW_BYTES + LONGER_NUMBERS, "{missing} bytes have not returned");
 
     fleet.flash[0].cut_after(Some(0));
     update(&mut fleet, 0, write_text(0, 0)).unwrap_err();

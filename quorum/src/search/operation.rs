@@ -47,15 +47,22 @@ fn disks_that_are_all_slow_only_delay_the_replies() {
         world.settle();
         let primary = world.primaries()[0];
 
-        for _ in 0..COMMANDS {
+        let run_without_failover = |world: &mut World, duration_us| {
+            let has_failed_over = world.run_until(duration_us, |world| world.primaries() != [primary]);
+            assert!(!has_failed_over, "seed {seed}\n{}", world.outside.log.join("\n"));
+        };
+
+        // The first ceiling may not be saved yet. The replica task then keeps the command, and tries again.
+        let deadline_us = world.outside.now_us + 20 * SECOND;
+        while world.outside.history.writes.is_empty() && world.outside.now_us < deadline_us {
             world.act(primary, Process::run_command);
-            assert!(
-                !world.run_until(5 * SECOND, |world| world.primaries() != [primary]),
-                "seed {seed}\n{}",
-                world.outside.log.join("\n")
-            );
+            run_without_failover(&mut world, SECOND);
         }
-        world.run(20 * SECOND);
+        for _ in 1..COMMANDS {
+            run_without_failover(&mut world, 5 * SECOND);
+            world.act(primary, Process::run_command);
+        }
+        run_without_failover(&mut world, 20 * SECOND);
 
         assert_eq!(acknowledged(&world), COMMANDS, "seed {seed}");
         finish(world);

@@ -13,11 +13,19 @@ const YEAR_US: i64 = 365 * 24 * HOUR_US;
 /// Clock offsets. After a battery failure, most clocks restart in 1970 or 2000.
 const WRONG: [i64; 6] = [61_000_000, HOUR_US, 70 * YEAR_US, -HOUR_US, -24 * YEAR_US, -50 * YEAR_US];
 
-/// Restarts a node with an incarnation from its clock, as real processes do.
+/// Restarts a node with an incarnation from its clock, as real processes do, and waits until it accepts writes.
 fn restart(sim: &mut Sim, at: usize, ahead_us: i64) {
     let incarnation = (EPOCH_US + sim.now_us()).saturating_add_signed(ahead_us);
     sim.set_clock(at, Some(ahead_us));
     sim.restart(at, Some(incarnation));
+    sim.run_for_ms(2_000);
+
+    // With an unset clock it needs a peer's report, which an idle cluster sends only on request.
+    let deadline_us = sim.now_us() + 2_000_000;
+    while !sim.with(at, |node, now| node.may_overwrite(now, &[])) {
+        assert!(sim.now_us() < deadline_us, "{}", sim.summary());
+        sim.run_for_ms(100);
+    }
 }
 
 /// Makes a change of each kind, identified by `number`.
@@ -60,7 +68,6 @@ fn writes_made_with_a_wrong_clock_replicate() {
     for (strategy, ahead_us, how) in cases() {
         let mut sim = Sim::new(3, 1, CALM, Config { strategy, ..Config::default() });
         restart(&mut sim, 2, ahead_us);
-        sim.run_for_ms(2_000);
 
         write(&mut sim, 2, 1);
         check(&mut sim, 1, &how);
@@ -78,12 +85,10 @@ fn writes_made_after_a_clock_correction_replicate() {
     for (strategy, ahead_us, how) in cases() {
         let mut sim = Sim::new(3, 2, CALM, Config { strategy, ..Config::default() });
         restart(&mut sim, 2, ahead_us);
-        sim.run_for_ms(2_000);
         write(&mut sim, 2, 1);
         check(&mut sim, 1, &how);
 
         restart(&mut sim, 2, 0);
-        sim.run_for_ms(2_000);
         write(&mut sim, 2, 2);
         check(&mut sim, 2, &how);
     }

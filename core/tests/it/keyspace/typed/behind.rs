@@ -467,7 +467,9 @@ fn a_transaction_arrives_whole_if_it_fits_into_a_message() {
     for (strategy, Size { spare_message_bytes, keys, value_bytes }) in each_strategy_with(SIZES) {
         let mut options = options(strategy, 600 * keys);
         options.config.max_message_bytes = min_message_bytes(&options) + spare_message_bytes;
-        let mut sim = Sim::start(Setup { nodes: vec![options; 2], form: Form::Compact, ..Setup::default() });
+        // A receiver that has missed an earlier message accepts only a part of the next, so these links keep the order.
+        let links = Links { delay: Delay::Constant(2_000), ..LAN };
+        let mut sim = Sim::start(Setup { nodes: vec![options; 2], links, form: Form::Compact, ..Setup::default() });
         sim.warm_up();
 
         sim.partition(&[0]);
