@@ -82,7 +82,6 @@ impl<S: Product> Engine<S> {
     ) -> Result<(Option<Accepted>, u64), WriteError> {
         #[cfg(feature = "alloc")]
         if self.uses_keyspace() {
-            self.count_keyspace_write(|| keyspace::text_len(key) + value.map_or(0, keyspace::text_len));
             return self.write_keyspace_key(key, value, stamp_us, now);
         }
 

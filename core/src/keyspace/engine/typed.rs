@@ -6,7 +6,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::unconfirmed::ENTRY_BYTES;
+use super::unconfirmed::{ENTRY_BYTES, text_len};
 use crate::causality::Dot;
 use crate::engine::Engine;
 use crate::id::Value;
@@ -307,9 +307,9 @@ impl<S: Product> Engine<S> {
         stamp_us: Option<u64>,
         now: Instant,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
-        let len = |value| if let Some(Value::Text(text)) = value { text.len() } else { 0 };
-        let bytes = ENTRY_BYTES + len(Some(key)) + len(value);
-        self.unstaged_if_allowed(bytes, now, |engine| engine.write_root(key, value, stamp_us, now))
+        let bytes = text_len(key) + value.map_or(0, text_len);
+        self.count_keyspace_write(|| bytes);
+        self.unstaged_if_allowed(ENTRY_BYTES + bytes, now, |engine| engine.write_root(key, value, stamp_us, now))
     }
 
     fn write_root(
