@@ -12,7 +12,8 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::ops::Range;
 
-use crate::causality::packed::{Unpacker, varint};
+use crate::causality::packed::{Unpacker, VARINT_MAX, varint};
+use crate::keyspace::map::load_lines;
 
 /// A leaf is split when it exceeds both of these.
 const LEAF_BYTES: usize = 768;
@@ -30,9 +31,26 @@ opaque_debug!(impl[] NameSet, "NameSet");
 #[derive(Clone, Default)]
 struct Subtree {
     /// A lower bound of the names. Not used for a first child.
-    start: Box<[u8]>,
+    start: Bound,
     len: usize,
     node: Node,
+}
+
+/// A name that can mostly be compared without following its pointer.
+#[derive(Clone, Default)]
+struct Bound {
+    head: u64,
+    name: Box<[u8]>,
+}
+
+/// The first bytes of a name, padded with zeros. Names with different heads have the order of their heads.
+#[inline]
+fn head_of(name: &[u8]) -> u64 {
+    let mut head = [0; 8];
+    for (to, from) in head.iter_mut().zip(name) {
+        *to = *from;
+    }
+    u64::from_be_bytes(head)
 }
 
 #[derive(Clone)]
@@ -77,7 +95,7 @@ impl NameSet {
         if let Some(right) = self.0.split() {
             let left = core::mem::take(&mut self.0);
             self.0 =
-                Subtree { start: Box::default(), len: left.len + right.len, node: Node::Branch(vec![left, right]) };
+                Subtree { start: Bound::default(), len: left.len + right.len, node: Node::Branch(vec![left, right]) };
         }
     }
 
@@ -119,7 +137,9 @@ impl NameSet {
 }
 
 fn child_for(children: &[Subtree], name: &[u8]) -> usize {
-    children[1..].partition_point(|child| *child.start <= *name)
+    let head = head_of(name);
+    let is_at_most_name = |start: &Bound| if start.head == head { *start.name <= *name } else { start.head < head };
+    children[1..].partition_point(|child| is_at_most_name(&child.start))
 }
 
 impl Subtree {
@@ -132,7 +152,7 @@ impl Subtree {
                 sample.map(Self::memory).sum::<usize>() / sampled * children.len()
             }
         };
-        size_of::<Self>() + self.start.len() + below
+        size_of::<Self>() + self.start.name.len() + below
     }
 
     /// Returns whether the name is new.
@@ -184,8 +204,9 @@ impl Subtree {
                 }
 
                 // The first name of a leaf is stored whole. Its first differing byte suffices to separate the leaves.
-                let right = [&encode(0, &[&name]), &leaf[middle.end..]].concat();
-                let start = name[..=middle.shared].into();
+                let right = [&lengths(0, name.len()), &name[..], &leaf[middle.end..]].concat();
+                let start = &name[..=middle.shared];
+                let start = Bound { head: head_of(start), name: start.into() };
                 let kept = middle.start;
                 leaf.truncate(kept);
                 leaf.shrink_to_fit();
@@ -275,8 +296,15 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
+    #[inline(always)]
     fn at(leaf: &'a [u8], start: usize) -> Option<Self> {
-        let mut lengths = Unpacker::new(leaf.get(start..)?);
+        // Both lengths mostly take one byte.
+        if let &[shared @ ..0x80, len @ ..0x80, ref bytes @ ..] = leaf.get(start..)? {
+            let rest = bytes.get(..len.into())?;
+            return Some(Self { start, end: start + 2 + rest.len(), shared: shared.into(), rest });
+        }
+
+        let mut lengths = Unpacker::new(&leaf[start..]);
         let shared = lengths.varint()? as usize;
         let len = lengths.varint()? as usize;
 
@@ -295,19 +323,12 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// An entry whose rest is the concatenation of `pieces`.
-fn encode(shared: usize, pieces: &[&[u8]]) -> Vec<u8> {
-    let len = pieces.iter().map(|piece| piece.len()).sum();
-    let mut entry = Vec::with_capacity(len + 8);
-    for number in [shared, len] {
-        let (bytes, count) = varint(number as u64);
-        entry.extend(bytes.iter().take(count));
-    }
+type Lengths = heapless::Vec<u8, { 2 * VARINT_MAX }>;
 
-    for piece in pieces {
-        entry.extend_from_slice(piece);
-    }
-    entry
+/// The start of an entry: the lengths of its shared prefix and of its rest.
+fn lengths(shared: usize, rest: usize) -> Lengths {
+    let varints = [shared, rest].map(|len| varint(len as u64));
+    varints.into_iter().flat_map(|(bytes, count)| bytes.into_iter().take(count)).collect()
 }
 
 /// Where a name is, or belongs, in a leaf.
@@ -322,6 +343,8 @@ struct Position<'a> {
 
 impl<'a> Position<'a> {
     fn of(leaf: &'a [u8], name: &[u8]) -> Self {
+        load_lines(leaf, LEAF_BYTES);
+
         let mut rank = 0;
         let mut shared = 0;
         let mut at = 0;
@@ -346,20 +369,34 @@ impl<'a> Position<'a> {
     }
 }
 
+/// Replaces a range of a leaf by the concatenation of `pieces`.
+fn replace(leaf: &mut Vec<u8>, range: Range<usize>, pieces: &[&[u8]]) {
+    let old_len = leaf.len();
+    let end = range.start + pieces.iter().map(|piece| piece.len()).sum::<usize>();
+    let new_len = old_len - range.end + end;
+    leaf.reserve_exact(new_len.saturating_sub(old_len));
+    leaf.resize(old_len.max(new_len), 0);
+    leaf.copy_within(range.end..old_len, end);
+    leaf.truncate(new_len);
+
+    let mut at = range.start;
+    for piece in pieces {
+        leaf[at..at + piece.len()].copy_from_slice(piece);
+        at += piece.len();
+    }
+}
+
 /// Returns whether the name is new.
 fn insert_into(leaf: &mut Vec<u8>, name: &[u8]) -> bool {
     let Position { shared, next, is_found: false, .. } = Position::of(leaf, name) else { return false };
+    let rest = &name[shared..];
 
-    // The next entry gets a new predecessor, so it is encoded again.
-    let mut entries = encode(shared, &[&name[shared..]]);
-    let mut replaced = leaf.len()..leaf.len();
-    if let Some((next, shared)) = next {
-        entries.extend(encode(shared, &[&next.rest[shared - next.shared..]]));
-        replaced = next.start..next.end;
-    }
-
-    leaf.reserve_exact(entries.len().saturating_sub(replaced.len()));
-    leaf.splice(replaced, entries);
+    // The next entry gets a new predecessor, with which it may share more.
+    let (replaced, next_lengths) = next.map_or((leaf.len()..leaf.len(), Lengths::new()), |(next, shared)| {
+        let kept = next.rest.len() - (shared - next.shared);
+        (next.start..next.end - kept, lengths(shared, kept))
+    });
+    replace(leaf, replaced, &[&lengths(shared, rest.len()), rest, &next_lengths]);
     true
 }
 
@@ -368,12 +405,17 @@ fn remove_from(leaf: &mut Vec<u8>, name: &[u8]) -> bool {
     let Position { next: Some((entry, _)), is_found: true, .. } = Position::of(leaf, name) else { return false };
 
     // The next entry takes over the bytes that it has shared only with the removed name.
-    let (replaced, next) = Entry::at(leaf, entry.end).map_or((entry.start..entry.end, Vec::new()), |next| {
+    if let Some(next) = Entry::at(leaf, entry.end) {
         let shared = entry.shared.min(next.shared);
-        (entry.start..next.end, encode(shared, &[&name[shared..next.shared], next.rest]))
-    });
+        let taken_over = &name[shared..next.shared];
+        let next_lengths = lengths(shared, taken_over.len() + next.rest.len());
+        let replaced = entry.start..next.end - next.rest.len();
+        replace(leaf, replaced, &[&next_lengths, taken_over]);
+    } else {
+        let kept = entry.start;
+        leaf.truncate(kept);
+    }
 
-    leaf.splice(replaced, next);
     if leaf.capacity() > 2 * leaf.len() {
         leaf.shrink_to_fit();
     }
@@ -388,7 +430,7 @@ mod tests {
     use super::*;
 
     fn heap_bytes(tree: &Subtree) -> usize {
-        tree.start.len()
+        tree.start.name.len()
             + match &tree.node {
                 Node::Leaf(leaf) => leaf.capacity(),
                 Node::Branch(all) => all.capacity() * size_of::<Subtree>() + all.iter().map(heap_bytes).sum::<usize>(),

@@ -244,6 +244,13 @@ fn header_of(entry_key: &[u8]) -> Option<(GenerationId, usize)> {
     Some((GenerationId { stamp_us, writer }, usize::try_from(key_bytes).ok()?))
 }
 
+/// The typed key in the encoded key of a head or a part. Any other key is returned as it is.
+#[cfg(feature = "alloc")]
+#[inline]
+pub(in crate::keyspace) fn typed_key_in(entry_key: &[u8]) -> &[u8] {
+    header_of(entry_key).and_then(|(_, key_bytes)| entry_key.get(HEADER_BYTES..)?.get(..key_bytes)).unwrap_or(entry_key)
+}
+
 /// The position of a field or member in a scan, from its encoded name. It is the same on all nodes.
 #[inline]
 pub(crate) fn scan_position(suffix: &[u8]) -> u32 {

@@ -6,7 +6,11 @@ use crate::engine::Engine;
 use crate::engine::receive::Reading;
 use crate::engine::send::MESSAGE_ENTRIES_MAX;
 use crate::gossip::DotRange;
+#[cfg(feature = "alloc")]
+use crate::keyspace::map::PREFETCH_KEYS_MAX;
 use crate::replicated::{LwwMap, Outcome, Product};
+#[cfg(feature = "alloc")]
+use crate::wire::gossip::ReadChunks;
 use crate::wire::gossip::{Lists, Note};
 
 /// What the notes of a chunk have stated about its next skip.
@@ -33,6 +37,9 @@ impl SkipNotes {
 pub(crate) struct ChunkSize {
     entries: usize,
     text_bytes: usize,
+    /// All items so far, including notes and skips.
+    #[cfg(feature = "alloc")]
+    items: usize,
 }
 
 impl ChunkSize {
@@ -55,6 +62,16 @@ impl<'m, L: Lists<'m>> Reading<'_, 'm, L> {
 }
 
 impl<S: Product> Engine<S> {
+    /// Called for each item of a chunk. Loads the keys of the items after it, a batch at a time.
+    #[cfg(feature = "alloc")]
+    #[inline(always)]
+    pub(crate) fn prefetch_keyspace_items<'m>(&self, size: &mut ChunkSize, later_items: &impl ReadChunks<'m>) {
+        if size.items.is_multiple_of(PREFETCH_KEYS_MAX) {
+            self.replica.store.map.prefetch_keyspace_entries(later_items.peek_keys());
+        }
+        size.items += 1;
+    }
+
     /// [`Engine::merge`] with the keyspace.
     #[cfg_attr(feature = "fast", inline(always))]
     #[cfg_attr(not(feature = "fast"), inline)]

@@ -11,6 +11,8 @@ mod stage;
 #[cfg(feature = "alloc")]
 pub use heap::PREFETCH_KEYS_MAX;
 #[cfg(feature = "alloc")]
+pub(in crate::keyspace) use heap::load_lines;
+#[cfg(feature = "alloc")]
 pub(crate) use heap::{AllOwners, Head, OpenKey, Order, Record, Upkeep, Walk};
 pub(crate) use holes::{Anchor, DotSet, Holes};
 pub(crate) use lifetimes::Lifetimes;

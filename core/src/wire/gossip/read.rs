@@ -68,6 +68,12 @@ pub trait ReadChunks<'a> {
     fn chunk(&mut self) -> Option<(RowName<'a>, u64)>;
     /// Returns the next item of the current chunk, or `None` at its end.
     fn item(&mut self) -> Option<Item<'a>>;
+
+    /// For each remaining item of the current chunk, the string with which it starts, or an empty one. This is a hint
+    /// for prefetching, which a form leaves out if it would have to decode its items twice.
+    fn peek_keys(&self) -> impl Iterator<Item = &'a [u8]> {
+        core::iter::empty()
+    }
 }
 
 impl<'a> ReadChunks<'a> for Chunks<'a> {

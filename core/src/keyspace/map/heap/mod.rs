@@ -68,7 +68,7 @@ pub(crate) use orders::{Order, Upkeep};
 pub(in crate::keyspace) use packed::Packed;
 pub(crate) use packed::{AllOwners, Record};
 pub use prefetch::PREFETCH_KEYS_MAX;
-pub(in crate::keyspace) use prefetch::load_neighbours;
+pub(in crate::keyspace) use prefetch::{load_lines, load_neighbours};
 pub(crate) use records::Head;
 pub(in crate::keyspace) use text_cache::TextCache;
 pub(crate) use walk::Walk;

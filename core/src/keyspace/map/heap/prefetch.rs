@@ -3,21 +3,27 @@
 //! A lookup is a chain of cache misses: bucket, index entry, slot, strings. Taking the same step for all keys before
 //! the next one lets the processor overlap their misses. Safe Rust has no prefetch instruction, so the memory is read.
 
+use crate::keyspace::typed_entry::typed_key_in;
 use crate::replicated::chain::Linked;
 use crate::replicated::map::LwwMap;
 use crate::storage::{Index as _, Storage};
 
 /// The number of keys that one call of [`View::prefetch`](crate::typed::View::prefetch) handles.
 pub const PREFETCH_KEYS_MAX: usize = 32;
-pub(super) const CACHE_LINE_BYTES: usize = 64;
+const CACHE_LINE_BYTES: usize = 64;
 /// The hardware prefetches the rest of a longer value.
 const VALUE_LINES: usize = 3;
-const PAGE_LINES: usize = 8;
 
 /// Evaluates all items, although their values are not needed.
 #[inline]
 pub(super) fn load(items: impl Iterator<Item = u32>) {
     core::hint::black_box(items.fold(0, u32::wrapping_add));
+}
+
+/// Loads the cache lines of the first `len_max` bytes.
+#[inline]
+pub(in crate::keyspace) fn load_lines(bytes: &[u8], len_max: usize) {
+    load(bytes[..bytes.len().min(len_max)].iter().step_by(CACHE_LINE_BYTES).map(|byte| u32::from(*byte)));
 }
 
 /// Loads the parents and children of some items of a tree.
@@ -29,11 +35,29 @@ pub(in crate::keyspace) fn load_neighbours<T: Linked>(items: &[T], of: &[u32]) {
 }
 
 impl<S: Storage> LwwMap<S> {
+    /// Prepares for merging up to [`PREFETCH_KEYS_MAX`] entries, given their encoded keys.
+    #[inline(never)]
+    pub(crate) fn prefetch_keyspace_entries<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut hashes = heapless::Vec::<_, PREFETCH_KEYS_MAX>::new();
+        let mut previous: &[u8] = &[];
+        for key in keys.take(PREFETCH_KEYS_MAX).map(typed_key_in) {
+            // The parts of a collection often follow each other.
+            if !key.is_empty() && key != previous {
+                let _ = hashes.push(self.secret_hash_bytes(key));
+                previous = key;
+            }
+        }
+
+        if hashes.len() > 1 {
+            self.prefetch(&hashes, true);
+        }
+    }
+
     /// `hashes` come from [`LwwMap::secret_hash`]. `writes` includes the slots that an overwrite relinks.
     pub(in crate::keyspace) fn prefetch(&self, hashes: &[u64], writes: bool) {
         self.index.prefetch(hashes);
         if let Some(reader) = self.keyspace_reader() {
-            reader.prefetch(hashes, PAGE_LINES);
+            reader.prefetch(hashes);
         }
 
         let all = hashes.iter().take(PREFETCH_KEYS_MAX).filter_map(|hash| self.index.find(*hash, |_| true));

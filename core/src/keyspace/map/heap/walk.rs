@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::packed::ListItems;
+use super::prefetch::PREFETCH_KEYS_MAX;
 use crate::causality::{Entry, RowId};
 use crate::id::Value;
 use crate::replicated::chain::Ends;
@@ -20,6 +21,8 @@ pub(crate) struct Walk<'a, S: Storage> {
     slot: Option<(u64, u32)>,
     part: Option<(u64, u32)>,
     later_parts: ListItems<'a>,
+    /// How many packed entries have been taken.
+    taken_parts: usize,
     key: Vec<u8>,
     value: String,
 }
@@ -30,7 +33,15 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn walk_keyspace(&self, row: RowId, after: u64) -> Option<Walk<'_, S>> {
         let mut later_parts = self.keyspace_reader()?.packed.row_after(row.0, after);
         let slot = self.with_seq(self.ends.get(row.at()).and_then(|ends| ends.seek(&self.slots, after)));
-        Some(Walk { map: self, slot, part: later_parts.next(), later_parts, key: Vec::new(), value: String::new() })
+        Some(Walk {
+            map: self,
+            slot,
+            part: later_parts.next(),
+            later_parts,
+            taken_parts: 0,
+            key: Vec::new(),
+            value: String::new(),
+        })
     }
 
     #[inline]
@@ -49,9 +60,24 @@ impl<S: Storage> Walk<'_, S> {
         }
     }
 
+    /// Called for each packed entry. Loads it and the later ones, a batch at a time.
+    #[inline]
+    fn prefetch_parts(&mut self, at: u32) {
+        // Many walks end after their first entry, so the batches start with the second.
+        let starts_batch = self.taken_parts % PREFETCH_KEYS_MAX == 1;
+        if starts_batch && let Some(reader) = self.map.keyspace_reader() {
+            let later = self.later_parts.clone().map(|(_, at)| at);
+            reader.prefetch_records(core::iter::once(at).chain(later));
+        }
+        self.taken_parts += 1;
+    }
+
     /// Advances past the entry that [`Walk::peek`] has returned, and returns it with its deadline.
     pub(crate) fn take(&mut self, at: u32) -> Option<(Entry<'_>, Option<u64>)> {
         let map = self.map;
+        if LwwMap::<S>::is_packed(at) {
+            self.prefetch_parts(at);
+        }
         let record = map.record(at)?;
 
         let (key, deadline_us) = if LwwMap::<S>::is_packed(at) {

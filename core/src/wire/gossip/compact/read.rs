@@ -346,6 +346,26 @@ impl<'a> ReadChunks<'a> for PackedChunks<'a> {
             len => Item::Entry(entry(Cursor(self.0.take(len + 1 - item::ENTRY)?))),
         })
     }
+
+    fn peek_keys(&self) -> impl Iterator<Item = &'a [u8]> {
+        let mut cursor = self.0;
+        core::iter::from_fn(move || {
+            let bits = cursor.varint()?;
+            match bits >> 1 {
+                _ if bits & 1 == 0 => Some(&[][..]),
+                item::END => None,
+                item::SKIP => cursor.varint().map(|_| &[][..]),
+                len => Some(first_string(Cursor(cursor.take(len + 1 - item::ENTRY)?)).unwrap_or_default()),
+            }
+        })
+    }
+}
+
+/// The first argument of an entry, if that is a string.
+fn first_string(mut entry: Cursor<'_>) -> Option<&[u8]> {
+    let _tag = entry.byte()?;
+    let bits = entry.varint().filter(|bits| bits & 3 == arg::TEXT)?;
+    entry.take(bits >> 2)
 }
 
 const fn unzigzag(int: u64) -> i64 {

@@ -175,13 +175,36 @@ fn read_all(message: &[u8]) -> Option<usize> {
     let Some(mut data) = read.lists.data() else { return Some(count) };
     while let Some((row, _)) = data.chunk() {
         count += read.lists.search().find(row, || true) as usize & 1;
+        let mut peeked = data.peek_keys().count();
         while let Some(item) = data.item() {
+            peeked -= 1;
             if let Item::Entry(raw) = item {
                 count += usize::from(raw.resolve(&mut Scratch::default()).is_some());
             }
         }
+        assert_eq!(peeked, 0, "each item should have been peeked");
     }
     Some(count)
+}
+
+#[test]
+fn peeking_finds_the_string_key_of_an_entry_and_consumes_nothing() {
+    let header = Header { ranked: true, ..Header::default() };
+    let cases = [
+        (Entry::two(Tag(b'x'), [Arg::Text("key"), Arg::Int(2)]), "key"),
+        (Entry::two(Tag(b'x'), [Arg::Int(1), Arg::Text("value")]), ""),
+        (Entry::bare(Arg::Int(5)), ""),
+    ];
+
+    for (entry, key) in cases {
+        let message = ranked(1_000, (&header, None), &[], &[(current_row(0, 0), entry)]);
+        let (_, read) = Compact::decode(&message).expect("the message is valid");
+        let mut data = read.lists.data().expect("the message has entries");
+        data.chunk().expect("the entry is in a chunk");
+
+        assert_eq!(data.peek_keys().collect::<Vec<_>>(), [key.as_bytes()]);
+        assert!(data.item().is_some());
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::replicated::map::slot::Slot;
 use crate::storage::{Index as _, Texts};
 
 /// A page is split when its records exceed one of these. A single record can be larger.
-const PAGE_BYTES: usize = 1_024;
+pub(super) const PAGE_BYTES: usize = 1_024;
 const PAGE_RECORDS: usize = TAG_MASK as usize - 1;
 /// The limits of a page that a split or a join creates.
 const NEW_PAGE_BYTES: usize = PAGE_BYTES * 5 / 8;

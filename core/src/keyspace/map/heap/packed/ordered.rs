@@ -220,6 +220,7 @@ impl Ordered {
 }
 
 /// The remaining numbers and entries of a list.
+#[derive(Clone)]
 pub(crate) struct ListItems<'a> {
     list: u32,
     group: u64,

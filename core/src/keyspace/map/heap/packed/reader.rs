@@ -6,10 +6,11 @@ use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 use core::ops::RangeInclusive;
 
+use super::editor::PAGE_BYTES;
 use super::generation::{Flag, Generation, Listing};
 use super::record::{Frame, Frames, Record, TAG_MASK, frames};
 use super::{FURTHER, Packed, first_page, index_of, page_of};
-use crate::keyspace::map::heap::prefetch::{CACHE_LINE_BYTES, PREFETCH_KEYS_MAX, load};
+use crate::keyspace::map::heap::prefetch::{PREFETCH_KEYS_MAX, load, load_lines};
 use crate::keyspace::typed_entry::{Class, GenerationId, name_in, scan_position};
 use crate::storage::{Index as _, Texts};
 
@@ -245,6 +246,8 @@ impl<'a, T: Texts> Reader<'a, T> {
         // Values and tombstones sort separately. Search for a value first.
         let order = self.order(name, true);
         let page = self.page_for(generation, order);
+        // Each record's length leads to the next, so the search would wait for one cache miss after another.
+        load_lines(self.page(page).0, PAGE_BYTES);
         let found = self.search_page(page, name);
         if found.is_some() || self.packed.totals.tombstones == 0 {
             return found;
@@ -320,8 +323,16 @@ impl<'a, T: Texts> Reader<'a, T> {
         self.pages(generation, 0, TOMBSTONE - 1).find_map(first)
     }
 
+    /// Loads the pages of up to [`PREFETCH_KEYS_MAX`] entries.
+    pub(crate) fn prefetch_records(self, entries: impl Iterator<Item = u32>) {
+        let pages = entries.take(PREFETCH_KEYS_MAX).map(|at| self.page(page_of(at)).0);
+        for page in pages.collect::<heapless::Vec<_, PREFETCH_KEYS_MAX>>() {
+            load_lines(page, PAGE_BYTES);
+        }
+    }
+
     /// Loads the generations that are listed under these hashes of keys, and the start of their pages.
-    pub(crate) fn prefetch(self, hashes: &[u64], lines: usize) {
+    pub(crate) fn prefetch(self, hashes: &[u64]) {
         if self.packed.is_empty() {
             return;
         }
@@ -333,6 +344,8 @@ impl<'a, T: Texts> Reader<'a, T> {
         load(found.iter().map(|state| state.key_len ^ state.link.note ^ state.share.values));
 
         let pages = found.iter().filter_map(|state| state.page.as_ref()).map(|page| self.texts.bytes(page));
-        load(pages.flat_map(|page| page.iter().step_by(CACHE_LINE_BYTES).take(lines)).map(|byte| u32::from(*byte)));
+        for page in pages {
+            load_lines(page, PAGE_BYTES / 2);
+        }
     }
 }
