@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::Now;
-use rumormill_store::clock::since_boot;
+use rumormill_store::clock::{cpu_time, since_boot};
 use tokio::time::Instant;
 
 /// The core's monotonic and wall clocks.
@@ -47,6 +47,11 @@ impl Clock {
 
     pub(crate) fn monotonic(self) -> rumormill_core::Instant {
         rumormill_core::Instant::from_micros((self.started.elapsed() + (self.suspended)()).as_micros() as u64)
+    }
+
+    /// The microseconds for which the process has worked. With a simulated clock, work takes no time.
+    pub(crate) fn worked_us(self) -> u64 {
+        if self.simulated_wall_us.is_some() { 0 } else { cpu_time().as_micros() as u64 }
     }
 
     pub(crate) fn now(self) -> Now {

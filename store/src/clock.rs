@@ -16,3 +16,9 @@ const BOOT_CLOCK: ClockId = cfg_select! {
 pub fn since_boot() -> Duration {
     Duration::try_from(clock_gettime(BOOT_CLOCK)).unwrap_or_default()
 }
+
+/// The processor time that this process has used.
+#[must_use]
+pub fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
+}

@@ -9,6 +9,7 @@ use rumormill_quorum::ballot::{Ballot, PrimaryMode};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
+use super::pauses::Pauses;
 use super::{Peer, Status};
 use crate::transport::Stream;
 
@@ -16,11 +17,6 @@ use crate::transport::Stream;
 pub const VACANCY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leave waits for its approval. This covers a change of the voters after another node's leave.
 const LEAVE_APPROVAL_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// A longer gap between two steps of the replica task is a pause of the process.
-const PAUSE_US: u64 = 750_000;
-/// How long the connections may take to read the input that has arrived during a pause.
-const RESUME_US: u64 = 250_000;
 
 /// What the election publishes.
 #[derive(Clone, Debug)]
@@ -91,9 +87,7 @@ pub struct PrimaryRole {
     pub(crate) requests: OnceLock<mpsc::Sender<Stream>>,
     /// In microseconds on the core's clock, or 0. See [`Status::staleness`].
     current_at: AtomicU64,
-    /// On the same clock: when the replica task has last run, and when it has last done so after a pause.
-    ran_at: AtomicU64,
-    resumed_at: AtomicU64,
+    pub(crate) pauses: Pauses,
 }
 
 impl PrimaryRole {
@@ -103,15 +97,6 @@ impl PrimaryRole {
 
     pub(crate) fn set_current_at(&self, at: Option<rumormill_core::Instant>) {
         self.current_at.store(at.map_or(0, rumormill_core::Instant::as_micros), Relaxed);
-    }
-
-    /// The replica task calls this at least twice a second.
-    pub(crate) fn note_running(&self, now: rumormill_core::Instant) {
-        let now_us = now.as_micros();
-        let ran_at = self.ran_at.swap(now_us, Relaxed);
-        if ran_at > 0 && now_us.saturating_sub(ran_at) >= PAUSE_US {
-            self.resumed_at.store(now_us, Relaxed);
-        }
     }
 
     /// Whether this node's Redis clients are served by the primary.
@@ -137,10 +122,7 @@ impl Status {
 
     /// Whether the process has just continued after a pause, so that unread input may be old.
     pub fn has_just_resumed(&self) -> bool {
-        let now_us = self.clock.monotonic().as_micros();
-        let [ran_at, resumed_at] = [&self.role.ran_at, &self.role.resumed_at].map(|at| at.load(Relaxed));
-        // The replica task need not be the first to run.
-        now_us.saturating_sub(ran_at) >= PAUSE_US || (resumed_at > 0 && now_us < resumed_at + RESUME_US)
+        self.role.pauses.has_just_resumed(self.clock.monotonic().as_micros(), || self.clock.worked_us())
     }
 
     /// Waits until this node can leave the cluster without stopping Redis writes, for at most `limit` or 4 s.
