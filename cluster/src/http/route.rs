@@ -81,7 +81,12 @@ impl<'a> Search<'a> {
     pub(super) fn no_primary(&self) -> Problem {
         let for_read = "this node reaches no Redis primary, so its data may be stale; retry, use another node, or \
                         accept that with ?stale or `ctl --stale`";
-        let detail = if self.is_write { NO_MAJORITY } else { for_read };
+        let process = self.handle.status().process();
+        let detail = match &process.election.advice {
+            _ if !self.is_write => for_read.into(),
+            Some(advice) => format!("this node reaches no Redis primary: {advice}"),
+            None => NO_MAJORITY.into(),
+        };
         Problem { reason: Some("no-primary"), ..Problem::coded(UNAVAILABLE, detail) }
     }
 }
