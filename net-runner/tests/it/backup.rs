@@ -244,10 +244,11 @@ fn export_import_and_watches_wait_until_the_node_has_caught_up() {
     let mut events = BufReader::new(watch).lines().map(Result::unwrap);
     assert!(events.next().unwrap().contains("200"));
 
-    // Until the second member arrives, only `--stale` gets an answer.
+    // Until the second member arrives, only `--stale` without `--wait` gets an answer.
     let export = spawn(&one, &["export"], "");
     assert!(ctl(&one, &["export", "--wait", "100ms"]).contains("has not caught up"));
     assert!(ctl_with(&one, &["import", "--wait", "0"], r#"{"key":"b","value":1}"#).contains("Nothing was changed"));
+    assert!(ctl(&one, &["export", "--stale", "--wait", "100ms"]).contains("has not caught up"));
     assert!(ctl(&one, &["export", "--stale"]).contains("early"));
     assert_eq!(one.status("PUT", "/keys/late", "1"), 200);
 
