@@ -11,6 +11,16 @@ use crate::time::{Instant, Now};
 /// For this long after a start without data, a removal needs the data of all peers, because the first to answer may
 /// have restarted too. One is enough afterwards, so that a member that stays down blocks nothing.
 const ALL_PEERS_WAIT_MS: u64 = 2_000;
+/// Refused removals ask all peers at most once in this time, however often their clients retry.
+const ASK_INTERVAL_MS: u64 = 500;
+
+/// A start without data.
+#[derive(Clone, Copy)]
+pub(super) struct EmptyStart {
+    at: Instant,
+    /// When a removal has last asked the peers for their data.
+    asked_at: Option<Instant>,
+}
 
 /// What a node may have forgotten in its start, until it has caught up with its peers.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -105,14 +115,15 @@ impl<S: Product> Engine<S> {
     /// Whether a removal from a named counter or set would cancel what the cluster had at this node's start. If not,
     /// asks the peers for it. O(peers) until that holds.
     pub(crate) fn may_remove(&mut self, now: Instant) -> bool {
-        let Some(since) = self.empty_since.as_deref().copied() else { return true };
+        let Some(start) = self.empty_start.as_deref().copied() else { return true };
 
-        let is_overdue = now.ms_since(since) >= ALL_PEERS_WAIT_MS;
+        let is_overdue = now.ms_since(start.at) >= ALL_PEERS_WAIT_MS;
         let has_all = self.is_settled() || self.peers().all(|peer| self.has_caught_up(peer));
         let has_data = has_all || (is_overdue && self.peers().any(|peer| self.has_caught_up(peer)));
         if has_data {
-            self.empty_since = None;
-        } else {
+            self.empty_start = None;
+        } else if start.asked_at.is_none_or(|at| now.ms_since(at) >= ASK_INTERVAL_MS) {
+            self.empty_start = S::Chosen::new(EmptyStart { asked_at: Some(now), ..start });
             self.gossip.ask_all();
         }
         has_data
@@ -120,7 +131,7 @@ impl<S: Product> Engine<S> {
 
     /// Records whether this node starts without its data.
     pub(crate) fn set_empty_since(&mut self, since: Option<Instant>) {
-        self.empty_since = since.and_then(S::Chosen::new);
+        self.empty_start = since.and_then(|at| S::Chosen::new(EmptyStart { at, asked_at: None }));
     }
 
     /// Called when polling ends. The timestamps of the peers that were reached have advanced this node's clock.

@@ -66,6 +66,24 @@ fn a_removal_is_refused_until_it_takes_effect_even_if_a_member_stays_down() {
 }
 
 #[test]
+fn retries_of_a_refused_removal_send_no_further_messages() {
+    let messages_in_2_s = |retry_ms: u64| {
+        let mut nodes = filled(Protocol::PlainMap);
+        nodes.partition(&[RESTARTED]);
+        nodes.restart(RESTARTED);
+        let [removal, ..] = removals();
+
+        for _ in 0..2_000 / retry_ms {
+            assert_eq!(nodes.request(RESTARTED, removal.clone())["code"], TEMPORARILY_UNAVAILABLE);
+            nodes.run_for_ms(retry_ms);
+        }
+        nodes.members().next().unwrap().stats().gossip_messages_sent
+    };
+
+    assert_eq!(messages_in_2_s(10), messages_in_2_s(500));
+}
+
+#[test]
 fn a_peer_that_has_restarted_too_does_not_end_the_refusal() {
     let mut nodes = filled(Protocol::PlainMap);
     nodes.partition(&[2]);
