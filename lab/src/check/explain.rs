@@ -240,7 +240,8 @@ impl View<'_> {
         }
         if let Some(error) = self.trace.error_before_exit(complaint) {
             let line = &self.trace.journeys.log.stderr[error].text;
-            cause = Some(format!("{} logged an error, and then exited: {line:.240}", self.node(complaint.node)));
+            let logged = format!("{} logged an error, and then exited: {line:.240}", self.node(complaint.node));
+            cause = Some(cause.map_or_default(|advice| advice + " ") + &logged);
         }
         Explanation { evidence, cause }
     }

@@ -32,8 +32,8 @@ pub(super) fn warn_of_late_events(settings: &Settings) -> Result<(), String> {
 
     let [first, limit] = [first_us, settings.time_limit_us].map(|us| us as f64 / SECOND as f64);
     print(&format!(
-        "Warning: The faults scheduled from {first} s on are skipped, because the load ends at {limit} s. Raise \
-         --time-limit.\n"
+        "Warning: The events scheduled from {first} s on are skipped, because the load and all faults end at {limit} s. \
+         Raise --time-limit.\n"
     ))
 }
 

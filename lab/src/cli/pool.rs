@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use indicatif::ProgressBar;
 
 use super::candidate::Candidate;
+use super::output::print;
 use super::test::{self, PROGRESS_STEPS};
 use crate::bench::{Bench, Progress};
 use crate::history::History;
@@ -55,8 +56,23 @@ impl<'a> Pool<'a> {
         Self { folder, candidate, stop, parallelism, has_failed: AtomicBool::new(false), bar }
     }
 
-    /// Calls the job once for each name. The first error aborts the other runs.
+    /// Calls the job for each name. After an error, overlapping runs start again one at a time, because their nodes may
+    /// need the same port or lock.
     pub(super) fn run_all(&self, names: &[String], job: Job<'_>) -> Result<(), String> {
+        let workers = self.parallelism.min(names.len());
+        let result = self.run_on_workers(workers, names, job);
+        if result.is_ok() || workers == 1 || self.stop.load(Ordering::Relaxed) > 0 {
+            return result;
+        }
+
+        self.bar.suspend(|| print("The runs take turns, because one has failed beside the others.\n"))?;
+        self.bar.set_length(self.bar.position());
+        self.has_failed.store(false, Ordering::Relaxed);
+        self.run_on_workers(1, names, job)
+    }
+
+    /// Calls the job once for each name. The first error aborts the other runs.
+    fn run_on_workers(&self, workers: usize, names: &[String], job: Job<'_>) -> Result<(), String> {
         self.bar.inc_length(names.len() as u64 * PROGRESS_STEPS);
         let next = Mutex::new(0);
         let first_error = Mutex::new(None);
@@ -80,7 +96,7 @@ impl<'a> Pool<'a> {
             }
         };
         std::thread::scope(|scope| {
-            for worker in 0..self.parallelism.min(names.len()) {
+            for worker in 0..workers {
                 scope.spawn(move || work(worker));
             }
         });

@@ -120,6 +120,16 @@ fn a_total_that_is_sent_only_once_is_named() {
 }
 
 #[test]
+fn a_logged_error_does_not_replace_the_advice_about_topology() {
+    let logs = r"print('ERROR main loop stopped', file=sys.stderr); sys.exit(1)";
+    let source = flood_with(&format!("elif kind == 'topology': {logs}"));
+
+    let output = run("no-topology", "challenge 3a", &source);
+
+    assert_contains(&output, &["Likely cause: `topology` got no valid reply", "logged an error, and then exited"]);
+}
+
+#[test]
 fn an_exit_is_explained_by_the_error_before_the_routine_lines() {
     let logs = r"print('ERROR no handler' + '\nINFO stopping' * 20, file=sys.stderr); sys.exit(1)";
 

@@ -24,7 +24,7 @@ fn line_ends_change_neither_a_schedule_nor_a_recording() {
 
 #[test]
 fn a_fault_after_the_time_limit_is_reported_once() {
-    let warning = "The faults scheduled from 1.5 s on are skipped, because the load ends at 1 s";
+    let warning = "The events scheduled from 1.5 s on are skipped, because the load and all faults end at 1 s";
     fs::write(path("late"), "3 heal\n1.5 partition one n1\n1 loss 0").unwrap();
     fs::write(path("timely"), "1 loss 0").unwrap();
 
