@@ -12,7 +12,7 @@ use rumormill_cluster::runner::identity::Identity;
 use rumormill_cluster::runner::transport::tls;
 use serde_json::json;
 
-use crate::support::{Node, SECRET, TIMEOUT, until};
+use crate::support::{Node, TIMEOUT, secret, until};
 
 /// The maximum memory that an attack may cost.
 const ATTACK_BYTES_MAX: u64 = 40_000_000;
@@ -95,7 +95,7 @@ fn silent_connections_are_dropped_and_members_still_connect() {
     let before = one.memory();
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let key = Identity::derived(SECRET, "n1").unwrap().key_of("n1").unwrap();
+    let key = Identity::derived(secret(), "n1").unwrap().key_of("n1").unwrap();
     // Anyone who knows a node's public key passes the TLS handshake with any key of their own.
     let tls = tls::Tls::new(&[7; 32], b"rumormill/1").unwrap().client(Some(&[key])).unwrap();
     let config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));

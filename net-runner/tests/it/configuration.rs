@@ -6,14 +6,14 @@ use std::process::Stdio;
 
 use rumormill_cluster::runner::identity::new_secret;
 
-use crate::support::{Folder, Node, SECRET, binary, exists, until};
+use crate::support::{Folder, Node, binary, exists, secret, until};
 
 /// Starts a node in the folder with this configuration file. Returns its exit code if it exits before it listens, and
 /// its log up to that point.
 pub(crate) fn start(folder: &Folder, config: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
     fs::write(folder.at("node.toml"), config).unwrap();
     let mut command = binary(&["--name=n1", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--config=node.toml"]);
-    command.current_dir(folder.path()).env("RUMORMILL_SECRET", SECRET).env("XDG_STATE_HOME", folder.path());
+    command.current_dir(folder.path()).env("RUMORMILL_SECRET", secret()).env("XDG_STATE_HOME", folder.path());
     command.envs(variables.iter().copied());
     let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
 

@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 use tokio::runtime::Runtime;
 
 use crate::support::ctl::ctl;
-use crate::support::{Folder, Node, SECRET, TIMEOUT, output};
+use crate::support::{Folder, Node, TIMEOUT, output, secret};
 
 #[derive(Clone, Copy, Debug)]
 enum Interface {
@@ -137,7 +137,7 @@ impl Cluster {
     fn start() -> Self {
         let service = Node::with_redis("n1", &[]);
         let runtime = Runtime::new().unwrap();
-        let builder = library::Node::builder("n2").secret(SECRET).listen("127.0.0.1:0".parse().unwrap());
+        let builder = library::Node::builder("n2").secret(secret()).listen("127.0.0.1:0".parse().unwrap());
         let member = runtime.block_on(builder.join([format!("n1@{}", service.gossip)]).start()).unwrap();
         runtime.block_on(member.joined(TIMEOUT)).unwrap();
         Self { service, member, runtime }

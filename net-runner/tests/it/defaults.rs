@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use crate::operations::{Logged, connect, node_in};
 use crate::support::resp::REDIS;
-use crate::support::{Folder, Node, SECRET, Signal, TIMEOUT, binary, exists, kill, until};
+use crate::support::{Folder, Node, Signal, TIMEOUT, binary, exists, kill, secret, until};
 
 const SINGLE: [&str; 2] = ["--redis=0", "--http=off"];
 
@@ -26,7 +26,7 @@ fn refusal(command: &mut Command) -> (Option<i32>, String) {
 /// Starts a member without the `--expect-members 1` that [`Node::start`] adds.
 fn start_member(folder: &Folder, name: &str, more: &[&str]) -> Node {
     let state = folder.at("");
-    let variables = [("RUMORMILL_SECRET", SECRET), ("RUMORMILL_EXPECT_MEMBERS", ""), ("XDG_STATE_HOME", &state)];
+    let variables = [("RUMORMILL_SECRET", secret()), ("RUMORMILL_EXPECT_MEMBERS", ""), ("XDG_STATE_HOME", &state)];
     Node::start_with_variables(name, more, &variables)
 }
 
@@ -118,7 +118,7 @@ fn a_new_host_name_never_starts_an_empty_node_beside_its_data() {
     assert_eq!(ask_once(&folder, &mut node_in(&folder, &SINGLE), "GET plan"), "gold");
 
     // A member must not take a name that may be in use.
-    let (code, error) = refusal(node_in(&folder, &SINGLE).env("RUMORMILL_SECRET", SECRET));
+    let (code, error) = refusal(node_in(&folder, &SINGLE).env("RUMORMILL_SECRET", secret()));
     assert!(code == Some(2) && error.contains("has the data of previous.host, but none of"), "{error}");
 
     // A chosen name starts a new node, after which the previous name is ambiguous.

@@ -8,7 +8,7 @@ use std::process::{Child, Command};
 
 use crate::support::ctl::ctl;
 use crate::support::resp::Resp;
-use crate::support::{Folder, Node, SECRET, Signal, binary, exists, kill, limited, until};
+use crate::support::{Folder, Node, Signal, binary, exists, kill, limited, secret, until};
 
 /// A node that logs to a file.
 pub(crate) struct Logged {
@@ -130,7 +130,7 @@ fn the_soft_limit_of_open_files_is_raised_and_a_low_hard_limit_is_logged() {
 fn the_log_states_why_a_node_cannot_join() {
     let folder = Folder::new("not-ready");
     let mut command = node_in(&folder, &["--name=n1", "--http=off", "--listen=127.0.0.1:0", "--join=[::1]:9"]);
-    let node = Logged::start(&folder, command.env("RUMORMILL_SECRET", SECRET));
+    let node = Logged::start(&folder, command.env("RUMORMILL_SECRET", secret()));
     node.after("not ready: this node has not joined");
     node.after("does not listen on IPv6");
 }

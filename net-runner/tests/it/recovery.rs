@@ -6,7 +6,7 @@ use std::thread;
 
 use crate::support::ctl::{ctl, ctl_with};
 use crate::support::resp::REDIS;
-use crate::support::{Folder, Node, SECRET, binary, output, until};
+use crate::support::{Folder, Node, binary, output, secret, until};
 
 /// Starts a node with a data directory in `folder`.
 fn start(folder: &Folder, name: &str, options: &[&str]) -> Node {
@@ -102,7 +102,7 @@ fn a_directory_that_has_never_had_peers_waits_for_them_at_its_start() {
 
     // Unlike `start`, this does not declare that the node may be the whole cluster.
     let options = [REDIS, "--data-dir", &folder.at("n1")];
-    let variables = [("RUMORMILL_SECRET", SECRET), ("RUMORMILL_EXPECT_MEMBERS", "")];
+    let variables = [("RUMORMILL_SECRET", secret()), ("RUMORMILL_EXPECT_MEMBERS", "")];
     let alone = Node::start_with_variables("n1", &options, &variables);
 
     alone.await_log("it waits for a member to connect");
@@ -148,7 +148,7 @@ fn a_node_whose_directory_was_deleted_rejects_writes_and_can_be_exported() {
 
 #[test]
 fn an_empty_node_does_not_answer_for_its_cluster_in_any_mode() {
-    let variables = [("RUMORMILL_SECRET", SECRET), ("RUMORMILL_EXPECT_MEMBERS", "")];
+    let variables = [("RUMORMILL_SECRET", secret()), ("RUMORMILL_EXPECT_MEMBERS", "")];
     let modes: [&[&str]; 3] = [&[], &[REDIS], &[REDIS, "--redis-primary=any"]];
 
     for seed in modes.map(|options| Node::start_with_variables("n1", options, &variables)) {

@@ -11,7 +11,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use crate::support::resp::{REDIS, Resp};
-use crate::support::{Folder, Node, SECRET, binary, certificate, until};
+use crate::support::{Folder, Node, binary, certificate, secret, until};
 
 #[test]
 fn the_redis_crate_works_with_both_protocols() {
@@ -216,7 +216,7 @@ fn unsafe_or_incomplete_options_exit_with_2() {
         (&[REDIS, "--eviction=allkeys-lfu"], "volatile-ttl"),
     ] {
         let mut command = binary(&["--name=n1", "--listen=127.0.0.1:0", "--http=off"]);
-        let output = command.args(options).env("RUMORMILL_SECRET", SECRET).output().unwrap();
+        let output = command.args(options).env("RUMORMILL_SECRET", secret()).output().unwrap();
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.code() == Some(2) && error.contains(part), "{error}");
     }

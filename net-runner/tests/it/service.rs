@@ -9,19 +9,19 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use crate::support::ctl::ctl;
-use crate::support::{Folder, Node, SECRET, Signal, TIMEOUT, binary, exists, kill, output, until};
+use crate::support::{Folder, Node, Signal, TIMEOUT, binary, exists, kill, output, secret, until};
 
 #[test]
 fn invalid_options_are_reported_with_advice() {
     let folder = Folder::new("options");
     std::fs::write(folder.at("secret"), "short").unwrap();
     std::fs::write(folder.at("config"), "nme = 'n1'").unwrap();
-    let secret = folder.at("secret");
+    let secret_file = folder.at("secret");
     let config = folder.at("config");
     let cases: &[(&[&str], &[&str])] = &[
         (&["--name", "n1", "--join", "n2"], &["needs a secret", "new-secret"]),
         (&["--name", "n1", "--secret-file", "/nowhere"], &["/nowhere: No such file", "new-secret > /nowhere"]),
-        (&["--name", "n1", "--secret-file", &secret], &["5 bytes", "at least 20", "new-secret"]),
+        (&["--name", "n1", "--secret-file", &secret_file], &["5 bytes", "at least 20", "new-secret"]),
         (&["--name", "n@1"], &["letters, digits"]),
         (&["--name", "n1", "--join", "http://10.0.0.1"], &["HOST or HOST:PORT"]),
         (&["--name", "n1", "--peer", "n2=x"], &["--key-file"]),
@@ -43,7 +43,7 @@ fn invalid_options_are_reported_with_advice() {
     let node = Node::start("n1", &[]);
     let taken = node.http.to_string();
     let done = binary(&["--name", "n2", "--listen", "127.0.0.1:0", "--http", &taken])
-        .env("RUMORMILL_SECRET", SECRET)
+        .env("RUMORMILL_SECRET", secret())
         .output()
         .unwrap();
     let error = String::from_utf8(done.stderr).unwrap();
@@ -162,7 +162,7 @@ fn client_input_cannot_split_a_log_line() {
             ["--name", "n1", "--listen", "127.0.0.1:0", "--http", "off", "--socket", &socket, "--log-format", form];
         let node = binary(&args)
             .args(["--data-dir=off", "--expect-members=1"])
-            .env("RUMORMILL_SECRET", SECRET)
+            .env("RUMORMILL_SECRET", secret())
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
@@ -321,7 +321,7 @@ fn a_socket_does_not_replace_a_file() {
     std::fs::write(folder.at("precious"), "data").unwrap();
 
     let more = ["--name", "n1", "--listen", "127.0.0.1:0", "--http", "off", "--socket", &folder.at("precious")];
-    let done = binary(&more).env("RUMORMILL_SECRET", SECRET).output().unwrap();
+    let done = binary(&more).env("RUMORMILL_SECRET", secret()).output().unwrap();
 
     assert!(!done.status.success() && String::from_utf8_lossy(&done.stderr).contains("not a socket"));
     assert_eq!(std::fs::read(folder.at("precious")).unwrap(), b"data");
@@ -444,7 +444,7 @@ fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
     };
 
     let mut process = binary(&["--name=n1", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--data-dir=off"])
-        .env("RUMORMILL_SECRET", SECRET)
+        .env("RUMORMILL_SECRET", secret())
         .env("NOTIFY_SOCKET", folder.at("socket"))
         .env("WATCHDOG_USEC", "300000")
         .spawn()

@@ -4,7 +4,7 @@ use std::fs;
 
 use rumormill_cluster::runner::identity::new_secret;
 
-use crate::support::{Folder, Node, SECRET};
+use crate::support::{Folder, Node, secret};
 
 const UNIT: &str = include_str!("../../rumormill-net.service");
 const UNIT_NAME: &str = "rumormill-net.service";
@@ -38,7 +38,7 @@ fn expand(value: &str, root: &str) -> String {
 fn load_credentials(root: &Folder) -> String {
     let credentials = root.at(&format!("credentials/{UNIT_NAME}"));
     fs::create_dir_all(&credentials).unwrap();
-    fs::write(format!("{credentials}/secret"), SECRET).unwrap();
+    fs::write(format!("{credentials}/secret"), secret()).unwrap();
     fs::write(format!("{credentials}/tokens"), format!("admin {}", new_secret())).unwrap();
     credentials
 }
@@ -85,7 +85,7 @@ fn the_option_overrides_the_credential() {
     let node = Node::start_with_variables(
         "n1",
         &["--tokens-file=off"],
-        &[("RUMORMILL_SECRET", SECRET), ("CREDENTIALS_DIRECTORY", &credentials)],
+        &[("RUMORMILL_SECRET", secret()), ("CREDENTIALS_DIRECTORY", &credentials)],
     );
 
     assert_eq!(node.status("PUT", "/keys/a", "b"), 200);

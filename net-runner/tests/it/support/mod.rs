@@ -19,9 +19,15 @@ use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
 use tempfile::TempDir;
 
-pub(crate) const SECRET: &str = "a secret that only a test uses";
 /// A timeout that is generous on any machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The secret of the current test. A node can get the port of another test's stopped node, whose peers must not take it
+/// for that member.
+pub(crate) fn secret() -> &'static str {
+    let thread = thread::current();
+    format!("a secret that only {} uses", thread.name().expect("only the test's own thread has its name")).leak()
+}
 
 /// A temporary directory whose paths are strings, for use in arguments.
 pub(crate) struct Folder(TempDir);
@@ -99,7 +105,7 @@ pub(crate) struct Node {
 impl Node {
     /// Starts a node on free loopback ports, and waits until it listens. Without `--join`, it starts a cluster alone.
     pub(crate) fn start(name: &str, more: &[&str]) -> Self {
-        Self::start_with_secret(name, SECRET, more)
+        Self::start_with_secret(name, secret(), more)
     }
 
     pub(crate) fn start_with_secret(name: &str, secret: &str, more: &[&str]) -> Self {
