@@ -22,11 +22,10 @@ use tempfile::TempDir;
 /// A timeout that is generous on any machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The secret of the current test. A node can get the port of another test's stopped node, whose peers must not take it
-/// for that member.
+/// The secret of the current thread, and so of one test. A node can get the port of another test's stopped node, whose
+/// peers must not take it for that member.
 pub(crate) fn secret() -> &'static str {
-    let thread = thread::current();
-    format!("a secret that only {} uses", thread.name().expect("only the test's own thread has its name")).leak()
+    format!("a secret that only {:?} uses", thread::current().id()).leak()
 }
 
 /// A temporary directory whose paths are strings, for use in arguments.
