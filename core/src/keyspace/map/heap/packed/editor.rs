@@ -7,14 +7,15 @@ use alloc::vec::Vec;
 use super::generation::{Flag, Generation, Listing};
 use super::reader::Reader;
 use super::record::{Record, TAG_BITS, TAG_MASK, frames};
-use super::{AllOwners, FURTHER, PACKED, PAGES_MAX, Packed, Page, TOMBSTONES, first_page, index_of, page_of};
+use super::{
+    AllOwners, FURTHER, PACKED, PAGE_BYTES, PAGES_MAX, Packed, Page, TOMBSTONES, first_page, index_of, page_of,
+};
 use crate::causality::Dot;
 use crate::keyspace::typed_entry::GenerationId;
 use crate::replicated::map::slot::Slot;
 use crate::storage::{Index as _, Texts};
 
-/// A page is split when its records exceed one of these. A single record can be larger.
-pub(super) const PAGE_BYTES: usize = 1_024;
+/// A page is split when it exceeds this many records, or [`PAGE_BYTES`].
 const PAGE_RECORDS: usize = TAG_MASK as usize - 1;
 /// The limits of a page that a split or a join creates.
 const NEW_PAGE_BYTES: usize = PAGE_BYTES * 5 / 8;

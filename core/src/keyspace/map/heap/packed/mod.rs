@@ -49,6 +49,8 @@ use table::Table;
 
 /// Set if the page is not the first of its generation.
 const FURTHER: u32 = 1 << 30;
+/// A page is split when its records exceed this size. A single record can be larger.
+const PAGE_BYTES: usize = 1_024;
 /// Below this, no entry has the number `u32::MAX`.
 const PAGES_MAX: usize = (1 << 24) - 1;
 /// The list of tombstones in [`Packed::lists`]. All other lists are rows.

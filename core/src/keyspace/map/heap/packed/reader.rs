@@ -6,10 +6,9 @@ use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 use core::ops::RangeInclusive;
 
-use super::editor::PAGE_BYTES;
 use super::generation::{Flag, Generation, Listing};
 use super::record::{Frame, Frames, Record, TAG_MASK, frames};
-use super::{FURTHER, Packed, first_page, index_of, page_of};
+use super::{FURTHER, PAGE_BYTES, Packed, first_page, index_of, page_of};
 use crate::keyspace::map::heap::prefetch::{PREFETCH_KEYS_MAX, load, load_lines};
 use crate::keyspace::typed_entry::{Class, GenerationId, name_in, scan_position};
 use crate::storage::{Index as _, Texts};
