@@ -17,7 +17,7 @@ use super::test::{self, Options, Tested};
 use super::units::node_number;
 use crate::settings::Settings;
 
-/// Reaches `data/n0/state`, but not `results/RUN/work/n0.count` of another lab.
+/// Reaches `data/n0/state`, but not the files of another lab's nodes, which are one level deeper.
 const MAX_DEPTH: usize = 3;
 /// The number of entries that are examined under each folder.
 const MAX_ENTRIES: usize = 10_000;
