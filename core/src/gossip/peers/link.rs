@@ -159,6 +159,11 @@ impl Link {
         self.unanswered
     }
 
+    /// Whether the peer was sent messages, and nothing suggests that they arrive.
+    pub(in crate::gossip) fn is_silent(&self) -> bool {
+        self.unanswered > 0 && self.state != LinkState::Responsive
+    }
+
     /// Whether the last message to the peer carried the digest and view `key`.
     pub(in crate::gossip) fn was_sent(&self, key: u64) -> bool {
         self.sent_at != NEVER && self.sent_key == key

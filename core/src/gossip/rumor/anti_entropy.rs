@@ -38,6 +38,9 @@ impl<S: Storage> Rumor<S> {
         if !shared.timers.is_armed(Timer::Probe) {
             self.arm_probe(shared, None, now);
         }
+        if let Some(trees) = self.trees.as_deref_mut() {
+            trees.survey_links(shared);
+        }
 
         let interval = shared.interval(Lane::Push);
         let is_busy = self.last_push.is_some_and(|last| now.ms_since(last) <= interval);

@@ -14,9 +14,12 @@
 //!   leaf: a node without children for it pushes it to a random peer.
 //! - Digest exchanges start some seconds after the last *wave*, which is a rumor that has come down its tree. A repair
 //!   does not postpone them, or a cluster could wait twice after a partition.
+//!
+//! Trees need direct links between most members. A node that reaches only a few, as in a grid, does not use them.
 
 use super::Rumor;
 use crate::causality::Rows;
+use crate::gossip::peers::LinkState;
 use crate::gossip::policy::DotRange;
 use crate::gossip::shared::Shared;
 use crate::replicated::Lane;
@@ -25,6 +28,9 @@ use crate::time::Instant;
 
 /// A smaller cluster stays under 30 messages per change with two copies for each member, which hide a lost message.
 const MIN_MEMBERS: usize = 12;
+/// A layout is sparse if a node has more silent peers than this for itself and for each responsive one. The margin keeps
+/// both sides of most partitions on trees, where they send less.
+const SILENT_PEERS_PER_MEMBER: usize = 2;
 /// A burst may be this many intervals ahead of K rumors per interval before batching starts.
 const BURST_INTERVALS: u64 = 5;
 /// Digest exchanges start this many intervals after the last wave.
@@ -44,6 +50,8 @@ pub(super) struct Trees {
     /// cost fewer messages than trees. All nodes see the same rumors, and so switch at about the same time.
     drained_at: Instant,
     last_wave: Instant,
+    /// Most peers do not answer, so most edges of a tree lead nowhere.
+    is_sparse: bool,
     /// The trees may have missed a member since the last digest exchange, so a wave must not postpone the next one.
     pub(super) needs_exchange: bool,
 }
@@ -55,6 +63,14 @@ impl Trees {
         let cost_us = 1_000 * interval / u64::from(shared.round_size.max(1));
         let drained_at = Instant::from_micros(self.drained_at.max(now).as_micros().saturating_add(cost_us));
         self.drained_at = drained_at.min(now.plus_ms(2 * BURST_INTERVALS * interval));
+    }
+
+    /// Judges the layout by the links that have been used. O(peers).
+    pub(super) fn survey_links<S: Storage>(&mut self, shared: &Shared<S>) {
+        let links = || shared.peers_by_rank().map(|peer| shared.peers.link(peer));
+        let responsive = links().filter(|link| link.state() == LinkState::Responsive).count();
+        let silent = links().filter(|link| link.is_silent()).count();
+        self.is_sparse = silent > SILENT_PEERS_PER_MEMBER * (responsive + 1);
     }
 
     /// How much longer a patient node waits before it confirms the last wave.
@@ -85,7 +101,7 @@ impl<S: Storage> Rumor<S> {
     pub(super) fn trees_in_use(&self, shared: &Shared<S>, now: Instant) -> Option<&Trees> {
         let trees = self.allowed_trees(shared)?;
         let is_load_low = trees.drained_at <= now.plus_ms(BURST_INTERVALS * shared.interval(Lane::Push));
-        is_load_low.then_some(trees)
+        (is_load_low && !trees.is_sparse).then_some(trees)
     }
 
     #[inline(always)]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rumormill_core::gossip::Rule;
 use rumormill_core::{Config, Options};
+use rumormill_sim::Cuts;
 
 use super::rare_changes::{NODES, broadcast, options, quiet_cluster};
 use crate::support::{CALM, HOSTILE, Sim, abuse, for_seeds, messages_during, sample};
@@ -124,6 +125,29 @@ fn a_value_reaches_all_other_nodes_whichever_node_is_down() {
 
             assert!(sim.nodes().all(|node| node.store().set.len() == 1), "n{down} is down");
         }
+    });
+}
+
+#[test]
+fn nodes_that_reach_only_four_neighbours_spread_most_values_within_two_seconds() {
+    const VALUES: usize = 40;
+
+    for_seeds(sample(2), |seed| {
+        let mut sim = Sim::with_options(NODES, seed, CALM, with_trees());
+        let order: Vec<usize> = (0..NODES).collect();
+        *sim.cuts_mut() = Cuts::ring(&order, 2, None);
+        let mut late = 0;
+
+        for value in 0..2 * VALUES {
+            broadcast(&mut sim, value % NODES, value);
+            sim.run_for_ms(2_000);
+            // During the first half, the nodes learn which peers answer.
+            if value >= VALUES && !sim.is_converged() {
+                late += 1;
+            }
+        }
+
+        assert!(late < VALUES / 2, "{late} of {VALUES} values were late");
     });
 }
 
