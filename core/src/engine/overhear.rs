@@ -86,5 +86,6 @@ impl<S: Product> Engine<S> {
 
         self.sync_membership(reading.now.at);
         self.schedule_expiry_scan(reading.now.at);
+        self.free_reset_parts_of_board(reading.now.at);
     }
 }

@@ -24,17 +24,37 @@ pub(super) enum Remains {
     More,
 }
 
+/// Which of the parts for which a node is responsible are examined.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Parts {
+    All,
+    /// A node that is catching up may be missing an earlier epoch's part, or its last addition.
+    InOwnRow,
+}
+
 impl<S: Product> Engine<S> {
     /// Fixed storage has no timer for [`Engine::delete_spent_parts`], so its changes of counters call this. O(keys).
     pub(crate) fn free_spent_parts_of_board(&mut self, now: Instant) {
         if !S::ADJUSTABLE {
-            self.delete_spent_parts(now);
+            self.free_own_parts = Some(|engine, now| _ = engine.delete_spent_parts(Parts::InOwnRow, now));
+            self.delete_spent_parts(Parts::All, now);
+        }
+    }
+
+    /// Called after a peer's entries, which may include a reset. Its offsets would otherwise keep their slots on all
+    /// members until this board next changes a counter. O(keys) on a board that has done so since its start.
+    #[inline(always)]
+    pub(crate) fn free_reset_parts_of_board(&mut self, now: Instant) {
+        if !S::ADJUSTABLE
+            && let Some(free_own_parts) = self.free_own_parts
+        {
+            free_own_parts(self, now);
         }
     }
 
     /// Deletes the spent parts for which this node is responsible, and the offsets that have no part. O(keys), unless a
     /// map on the heap has no offsets.
-    pub(super) fn delete_spent_parts(&mut self, now: Instant) -> Remains {
+    pub(super) fn delete_spent_parts(&mut self, parts: Parts, now: Instant) -> Remains {
         if S::ADJUSTABLE && !self.replica.store.map.has_offsets() {
             return Remains::Nothing;
         }
@@ -48,7 +68,9 @@ impl<S: Product> Engine<S> {
             let part = map.counterpart(at);
             let is_of_board =
                 counterpart(Value::Text(&offset.key)).is_some_and(|key| !has_generation(Value::Text(&key)));
-            if !has_converged && !is_of_board && !part.is_some_and(|part| self.is_in_own_row(part)) {
+            let is_in_own_row = part.is_some_and(|part| self.is_in_own_row(part));
+            let is_final = is_in_own_row || (parts == Parts::All && (has_converged || is_of_board));
+            if !is_final {
                 remains = Remains::Waiting;
                 continue;
             }

@@ -221,6 +221,21 @@ fn counters_that_were_reset_leave_no_keys_behind() {
 }
 
 #[test]
+fn a_board_frees_the_keys_of_a_reset_counter_without_adding_again() {
+    let mut pair = Pair::with_board();
+    pair.add(Side::Board, "in", 7);
+    pair.run_for_5_s();
+
+    pair.reset(Side::Gate, "in");
+    pair.run_for_5_s();
+
+    assert_eq!(pair.gate.store().map.room(), KEYS);
+    pair.add(Side::Board, "in", 1);
+    pair.run_for_5_s();
+    assert_eq!(pair.counts("in"), [Some(1); 2]);
+}
+
+#[test]
 fn a_restarted_gateway_without_a_disk_removes_nothing_until_it_has_the_data() {
     let mut pair = Pair::with_board();
     pair.add(Side::Board, "in", 5);
