@@ -302,6 +302,27 @@ fn tombstones_do_not_fill_a_small_area_while_a_board_is_down() {
 }
 
 #[test]
+fn tombstones_in_a_small_area_do_not_multiply_the_wear() {
+    const KEYS: usize = 600;
+    let [purged, kept] = [false, true].map(|is_one_down| {
+        let mut fleet = fleet::<Wide>();
+        if is_one_down {
+            fleet.radio.crash(BOARDS - 1);
+        }
+
+        for key in 0..KEYS {
+            update(&mut fleet, 0, write_text(key, 0)).unwrap();
+            update(&mut fleet, 0, Change::Delete { key: text(key) }).unwrap();
+            fleet.radio.run_for_ms(10_000);
+        }
+        [0, 1].map(|at| fleet.flash[at].erased_pages())
+    });
+
+    println!("the writer and a peer erase {kept:?} pages, and {purged:?} with all boards up");
+    assert!(kept.iter().zip(purged).all(|(kept, purged)| *kept <= 3 * purged));
+}
+
+#[test]
 fn the_free_flash_reaches_0_before_a_write_is_rejected_and_returns_after_deletions() {
     let mut fleet = fleet::<Wide>();
     let free_at_start = fleet.device(0).free_flash_bytes();
