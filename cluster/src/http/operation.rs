@@ -98,6 +98,9 @@ pub(super) async fn ready(State(app): State<App>, Query(query): Parameters) -> R
         }
         Ok(()) if let Some(disks) = app.handle.status().process().election.full_disks.clone() => Ok(disks),
         Ok(()) if app.handle.status().replica().lacks_majority => Ok(crate::error::NO_MAJORITY.to_owned()),
+        Ok(()) if app.handle.status().is_missing_primary() => {
+            Ok(app.handle.status().process().election.describe_vacancy())
+        }
         Ok(()) => Ok("the node has caught up and accepts writes".to_owned()),
         Err(why) => Err(why.to_string()),
     };

@@ -2,6 +2,7 @@
 //! for a cluster whose data it is missing.
 
 use std::fs;
+use std::net::UdpSocket;
 use std::process::Command;
 use std::time::Instant;
 
@@ -255,4 +256,21 @@ fn a_first_seed_with_another_secret_starts_no_cluster() {
     until("a fifth handshake fails", || two.metric("rumormill_links_refused_total{kind=\"handshake\"}") >= 5);
 
     one.answers(&[("GET", "/keys/a", "", 503, "different secrets")]);
+}
+
+#[test]
+fn a_new_cluster_names_a_silent_seed_as_the_reason_for_its_missing_primary() {
+    const CAUSE: &str = "an address of --join does not answer";
+    let folder = Folder::new("silent-seed");
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let silent_seed = format!("n3@{}", silent.local_addr().unwrap());
+    let one = start_member(&folder, "n1", &[REDIS, &format!("--join=n1@127.0.0.1,{silent_seed}")]);
+    let two = start_member(&folder, "n2", &[REDIS, &format!("{},{silent_seed}", one.join("n1"))]);
+
+    until("the node is ready, and names the cause", || {
+        let (status, body) = two.ask("GET", "/ready", "");
+        status == 200 && body.contains(CAUSE)
+    });
+
+    two.answers(&[("PUT", "/keys/a", "1", 503, CAUSE)]);
 }
