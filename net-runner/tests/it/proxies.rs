@@ -131,16 +131,18 @@ fn an_export_fails_if_a_proxy_replaces_or_shortens_any_response() {
 }
 
 #[test]
-fn an_export_that_the_node_aborts_starts_again_and_fails_in_the_end() {
+fn an_export_that_is_aborted_or_interrupted_starts_again_and_fails_in_the_end() {
     let node = Node::start("n1", &[]);
     let there = node.http;
     assert_eq!(node.status("PUT", "/keys/a", "1"), 200);
-    let aborted = Record::Aborted("of the test");
+    let aborted = Some(Record::Aborted("of the test"));
 
     for (ending, times, code, message) in [
         (aborted, 2, 0, "starting again, because of the test"),
         (aborted, 3, 3, "no consistent export is possible"),
-        (Record::End { was_caught_up: false }, 1, 3, "had not caught up"),
+        (None, 2, 0, "starting again, because the response ended"),
+        (None, 3, 3, "the response ended before the export was complete"),
+        (Some(Record::End { was_caught_up: false }), 1, 3, "had not caught up"),
     ] {
         let exports = AtomicUsize::new(0);
         let address = proxy(move |_, request| {
@@ -149,7 +151,9 @@ fn an_export_that_the_node_aborts_starts_again_and_fails_in_the_end() {
             }
             let mut response = response("200 OK", MEDIA_TYPE, "");
             Record::Line(br#"{"key":"outdated","value":1}"#).append_to(b"id", &mut response);
-            ending.append_to(&[], &mut response);
+            if let Some(ending) = ending {
+                ending.append_to(&[], &mut response);
+            }
             response
         });
 

@@ -120,6 +120,20 @@ fn the_runs_of_fanout_take_turns_if_the_nodes_need_the_users_directory() {
 }
 
 #[test]
+fn the_runs_of_fanout_take_turns_after_a_node_has_failed_to_start_beside_others() {
+    // Whether two runs want a port at the same time is a race, so the node fails once instead.
+    let fails_once = format!(
+        "import os\nif 'your-node-calm' in os.getcwd():\n    try: os.mkdir('{}')\n    except FileExistsError: pass\n    \
+         else: raise OSError('Address already in use'){FLOOD}",
+        path("port-was-taken").display()
+    );
+
+    let output = run("port-taken", "experiment fanout --node-count 2 --rate 10", &fails_once);
+
+    assert_contains(&output, &["take turns, because one has failed beside the others", "lossy"]);
+}
+
+#[test]
 fn a_node_without_a_handler_for_topology_gets_figures() {
     for unknown in ["pass", "raise KeyError", "send(message['src'], type='error', code=10, in_reply_to=body['msg_id'])"]
     {
