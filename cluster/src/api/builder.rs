@@ -19,7 +19,7 @@ use crate::task;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 use crate::transport::quic::Quic;
 
-/// How long [`Builder::start`] waits for the cluster's data.
+/// How long [`Builder::start`] waits without receiving any more of the cluster's data.
 const DATA_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) type Starting<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + Sync>>;
@@ -285,8 +285,8 @@ impl Builder {
     ///
     /// # Errors
     /// [`Error::Options`] describes the invalid option, or why the port or the data directory cannot be used.
-    /// [`Error::NotJoined`] if a node without data has not caught up after 60 s, with the members that it has contacted
-    /// and the outcome of each attempt. That node is stopped.
+    /// [`Error::NotJoined`] if such a node receives nothing more in a period of 60 s, with the members that it has
+    /// contacted and the outcome of each attempt. That node is stopped.
     #[cfg_attr(
         not(any(feature = "ring", feature = "aws-lc-rs", feature = "test-util")),
         deprecated = "this fails without a TLS provider; enable the feature `ring` or `aws-lc-rs` of rumormill-cluster"

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill_core::typed::{self, COUNTER_DATABASE};
+use tokio::time::sleep;
 
 use super::counter::{Counter, saturate};
 use super::iter::Iter;
@@ -21,6 +22,10 @@ use crate::handle::Handle;
 use crate::replica::Op;
 use crate::status::{Member, NotReady, Status};
 use crate::supervisor::{Shutdown, Supervisor};
+use crate::task;
+
+/// After a start that has waited for data, the program has this long to declare that it is warming up.
+const DECLARATION_TIME: Duration = Duration::from_millis(50);
 
 /// This process as a member of its cluster. Clones refer to the same node.
 ///
@@ -223,27 +228,45 @@ impl Node {
         }
     }
 
-    /// Waits until a node that has started without data has the cluster's.
+    /// Waits until a node that has started without data has the cluster's. Stops the node if `limit` passes without any
+    /// more data.
     pub(super) async fn wait_for_data(&self, limit: Duration) -> Result<(), Error> {
         let mut status = self.handle().status().clone();
         if status.why_empty().is_none() {
             return Ok(());
         }
+        let announce_readiness = self.supervisor.withhold_readiness();
 
-        // The program cannot declare that it is warming up before it has the node.
-        self.set_ready(false);
-        let has_data = self.handle().until(deadline_after(limit), status.wait_for_data()).await;
+        // The loop ends, because the memory budget limits the number of entries.
+        let mut most_entries = self.count_entries().await;
+        loop {
+            let ended = self.handle().until(deadline_after(limit), status.wait_for_data()).await;
+            ended.transpose()?;
+            let Some(why) = status.why_empty() else { break };
 
-        if let Some(has_data) = has_data {
-            has_data?;
-        } else if let Some(why) = status.why_empty() {
-            // A stop frees the port and the directory before it returns, so the caller can start again.
-            let error = status.joined().map_or_else(not_joined, |()| Error::NotJoined(why));
-            let _ = self.stop().await;
-            return Err(error);
+            let entries = self.count_entries().await;
+            if entries <= most_entries {
+                // A stop frees the port and the directory before it returns, so the caller can start again.
+                let error = status.joined().map_or_else(not_joined, |()| Error::NotJoined(why));
+                let _ = self.stop().await;
+                return Err(error);
+            }
+            most_entries = entries;
         }
-        self.set_ready(true);
+
+        task::spawn(async {
+            sleep(DECLARATION_TIME).await;
+            announce_readiness();
+        });
         Ok(())
+    }
+
+    /// The entries in the replica, or 0 if its task does not answer.
+    async fn count_entries(&self) -> usize {
+        let handle = self.handle().clone();
+        // The future of a start is `Sync`, and that of a query is not.
+        let counted = task::spawn(async move { handle.inspect(|member, _| member.store().map.used().0).await });
+        counted.await.ok().and_then(Result::ok).unwrap_or(0)
     }
 
     /// Declares whether your program accepts requests. The default is `true`, so requests may arrive as soon as the

@@ -29,6 +29,9 @@ pub(super) struct ClusterState {
     pub(super) text_bytes: BTreeMap<Arc<str>, usize>,
     /// The directory in which the node was last connected to its cluster.
     pub(super) origin: Option<Origin>,
+    /// The node has started without data, and its disk has at most a part of the cluster's.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_incomplete: bool,
 }
 
 /// A file with at most one write in flight.

@@ -5,13 +5,16 @@ use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rumormill_cluster::Error;
 use rumormill_cluster::test_util::Network;
+use rumormill_cluster::{Error, Node};
+use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use crate::{MINUTE, SECOND, joined, member};
 
 const LATENCY: Duration = Duration::from_millis(20);
+const FILES: usize = 400;
+const FILE_BYTES: usize = 50_000;
 
 #[tokio::test(start_paused = true)]
 async fn a_new_instance_never_reports_a_stored_key_as_missing() {
@@ -47,6 +50,64 @@ async fn a_start_that_cannot_get_the_data_fails_with_the_cause_and_can_be_repeat
     network.heal(&first);
     let second = network.builder("second").start().await.unwrap();
     assert_eq!(second.counter("seats").get(), 100);
+}
+
+/// Returns a network on which the transfer of its only node's data takes minutes, and that node.
+async fn network_with_a_long_transfer() -> (Network, Node) {
+    let network = Network::new();
+    let [first] = network.start(["first"]).await;
+    let (files, contents) = (first.map::<String>("files"), "x".repeat(FILE_BYTES));
+    for number in 0..FILES {
+        files.insert(&number.to_string(), &contents).await.unwrap();
+    }
+    network.set_latency(SECOND);
+    (network, first)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_waits_for_as_long_as_data_arrives() {
+    let (network, _first) = network_with_a_long_transfer().await;
+
+    let started = Instant::now();
+    let second = network.builder("second").start().await.unwrap();
+
+    assert!(started.elapsed() > MINUTE, "the transfer should outlast the timeout: {:?}", started.elapsed());
+    assert_eq!(second.map::<String>("files").len(), FILES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_with_a_part_of_the_first_transfer_on_disk_waits_for_the_rest() {
+    let (network, _first) = network_with_a_long_transfer().await;
+    let folder = TempDir::new().unwrap();
+    let builder = || network.builder("second").data_dir(folder.path());
+    let interrupted = builder().start_empty().await.unwrap();
+    while interrupted.map::<String>("files").len() < FILES / 10 {
+        sleep(SECOND).await;
+    }
+    network.kill(&interrupted);
+
+    let second = builder().start().await.unwrap();
+
+    assert_eq!(second.map::<String>("files").len(), FILES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_program_that_warms_up_right_after_its_start_is_never_announced_as_ready() {
+    let network = Network::new();
+    let [first] = network.start(["first"]).await;
+    let is_announced = || first.members().iter().any(|member| member.name() == "second" && member.is_ready());
+
+    let second = network.builder("second").start().await.unwrap();
+    // On a runtime with several threads, the node's tasks run between these two calls.
+    sleep(Duration::from_millis(5)).await;
+    assert!(second.is_ready() && !is_announced());
+    second.set_ready(false);
+    sleep(SECOND).await;
+    assert!(!is_announced());
+
+    second.set_ready(true);
+    sleep(SECOND).await;
+    assert!(is_announced());
 }
 
 #[tokio::test(start_paused = true)]
