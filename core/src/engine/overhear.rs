@@ -49,6 +49,7 @@ impl<S: Product> Engine<S> {
 
         self.advance_departure(now.at);
         self.check_convergence();
+        self.free_reset_parts_of_board(now.at);
         Ok(())
     }
 
@@ -86,6 +87,5 @@ impl<S: Product> Engine<S> {
 
         self.sync_membership(reading.now.at);
         self.schedule_expiry_scan(reading.now.at);
-        self.free_reset_parts_of_board(reading.now.at);
     }
 }

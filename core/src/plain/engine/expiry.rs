@@ -4,7 +4,7 @@
 //! at a time, starting a second later. The deletion has the timestamp of the expired write, so a late deletion cannot
 //! remove a renewed key.
 
-use super::spent::{Parts, Remains};
+use super::spent::Remains;
 use super::uptime::ClockLog;
 use crate::engine::Engine;
 use crate::id::{NodeIndex, Value};
@@ -163,7 +163,7 @@ impl<S: Product> Engine<S> {
 
         expiry.next_scan = None;
         expiry.last_scan = now;
-        match if S::ADJUSTABLE { self.delete_spent_parts(Parts::All, now) } else { Remains::Nothing } {
+        match if S::ADJUSTABLE { self.delete_spent_parts(now) } else { Remains::Nothing } {
             Remains::More => expiry.next_scan = Some(now.plus_ms(1)),
             Remains::Waiting => expiry.schedule_rescan(now),
             Remains::Nothing => expiry.rescan_ms = SCAN_INTERVAL_MS,

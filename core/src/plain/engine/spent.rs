@@ -24,24 +24,16 @@ pub(super) enum Remains {
     More,
 }
 
-/// Which of the parts for which a node is responsible are examined.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Parts {
-    All,
-    /// A node that is catching up may be missing an earlier epoch's part, or its last addition.
-    InOwnRow,
-}
-
 impl<S: Product> Engine<S> {
     /// Fixed storage has no timer for [`Engine::delete_spent_parts`], so its changes of counters call this. O(keys).
     pub(crate) fn free_spent_parts_of_board(&mut self, now: Instant) {
         if !S::ADJUSTABLE {
-            self.free_own_parts = Some(|engine, now| _ = engine.delete_spent_parts(Parts::InOwnRow, now));
-            self.delete_spent_parts(Parts::All, now);
+            self.free_own_parts = Some(Self::delete_own_spent_parts);
+            self.delete_spent_parts(now);
         }
     }
 
-    /// Called after a peer's entries, which may include a reset. Its offsets would otherwise keep their slots on all
+    /// Called after a peer's message, which may include a reset. Its offsets would otherwise keep their slots on all
     /// members until this board next changes a counter. O(keys) on a board that has done so since its start.
     #[inline(always)]
     pub(crate) fn free_reset_parts_of_board(&mut self, now: Instant) {
@@ -52,9 +44,31 @@ impl<S: Product> Engine<S> {
         }
     }
 
+    /// Deletes the spent parts in this node's row, and their offsets once all members agree. The program does not know of
+    /// these changes, and may cut the power. A peer that had only the deletion of an offset would count its part again.
+    fn delete_own_spent_parts(&mut self, now: Instant) {
+        if self.replica.staged() > 0 {
+            return;
+        }
+        let has_converged = self.gossip.has_converged(self.replica.sum().short());
+
+        for at in 0..self.replica.store.map.slots() {
+            let Some(offset) = self.obsolete_offset(at) else { continue };
+            let map = &self.replica.store.map;
+            let spent = match map.counterpart(at) {
+                Some(part) => map.slot(part).filter(|_| self.is_in_own_row(part)).and_then(EntryCopy::of),
+                None => has_converged.then_some(offset),
+            };
+            if let Some(seen) = spent {
+                // The next message repeats a deletion that was refused.
+                let _ = self.delete_seen(&seen, now);
+            }
+        }
+    }
+
     /// Deletes the spent parts for which this node is responsible, and the offsets that have no part. O(keys), unless a
     /// map on the heap has no offsets.
-    pub(super) fn delete_spent_parts(&mut self, parts: Parts, now: Instant) -> Remains {
+    pub(super) fn delete_spent_parts(&mut self, now: Instant) -> Remains {
         if S::ADJUSTABLE && !self.replica.store.map.has_offsets() {
             return Remains::Nothing;
         }
@@ -68,9 +82,7 @@ impl<S: Product> Engine<S> {
             let part = map.counterpart(at);
             let is_of_board =
                 counterpart(Value::Text(&offset.key)).is_some_and(|key| !has_generation(Value::Text(&key)));
-            let is_in_own_row = part.is_some_and(|part| self.is_in_own_row(part));
-            let is_final = is_in_own_row || (parts == Parts::All && (has_converged || is_of_board));
-            if !is_final {
+            if !has_converged && !is_of_board && !part.is_some_and(|part| self.is_in_own_row(part)) {
                 remains = Remains::Waiting;
                 continue;
             }
