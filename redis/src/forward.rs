@@ -24,6 +24,8 @@ use super::connection::{self, CLIENT_TIMEOUT, Forwarded, LINGER_TIMEOUT, STALL_T
 use super::context::Shared;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The runtime polls its sockets before any timer fires.
+const POLL_TIME: Duration = Duration::from_millis(1);
 /// A primary has sent at least one round in this time, unless its link has stalled.
 const SILENCE_TIME: Duration = Duration::from_millis(750);
 /// A task lets the others run after it has copied this much.
@@ -95,6 +97,10 @@ impl Router {
     ) -> io::Result<()> {
         let status = self.shared.handle.status();
         let has_just_resumed = status.has_just_resumed();
+        if has_just_resumed {
+            // The runtime reads a new socket before it has polled it, and would not notice the end of the input.
+            sleep(POLL_TIME).await;
+        }
         let Routing { route, election_wait } = if status.role.is_on() {
             Box::pin(self.route()).await
         } else {

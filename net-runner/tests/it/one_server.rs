@@ -243,3 +243,22 @@ fn a_paused_node_drops_the_commands_of_clients_that_have_given_up() {
     half_closed.0.get_ref().shutdown(Shutdown::Write).unwrap();
     assert_eq!(half_closed.reply(), "[new new waited]");
 }
+
+#[test]
+fn a_paused_primary_drops_the_commands_of_new_clients_that_have_given_up() {
+    const KEYS: [&str; 3] = ["a", "b", "c"];
+    let [primary, second, _third] = start(&[]);
+
+    primary.signal(Signal::STOP);
+    for key in KEYS {
+        primary.resp().send(format!("set {key} old\r\n"));
+    }
+    thread::sleep(Duration::from_millis(1_500));
+    primary.signal(Signal::CONT);
+
+    // The primary has handled those clients by then.
+    thread::sleep(Duration::from_millis(500));
+    for key in KEYS {
+        assert_eq!(second.status("GET", &format!("/keys/{key}"), ""), 404, "{key}");
+    }
+}
