@@ -285,8 +285,8 @@ impl Builder {
     ///
     /// # Errors
     /// [`Error::Options`] describes the invalid option, or why the port or the data directory cannot be used.
-    /// [`Error::NotJoined`] if such a node receives nothing more in a period of 60 s, with the members that it has
-    /// contacted and the outcome of each attempt. That node is stopped.
+    /// [`Error::NotJoined`] if such a node receives nothing more in a period of 60 s, or still has too few members, with
+    /// the members that it has contacted and the outcome of each attempt. That node is stopped.
     #[cfg_attr(
         not(any(feature = "ring", feature = "aws-lc-rs", feature = "test-util")),
         deprecated = "this fails without a TLS provider; enable the feature `ring` or `aws-lc-rs` of rumormill-cluster"

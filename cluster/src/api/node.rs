@@ -229,7 +229,7 @@ impl Node {
     }
 
     /// Waits until a node that has started without data has the cluster's. Stops the node if `limit` passes without any
-    /// more data.
+    /// more data, or without the expected members.
     pub(super) async fn wait_for_data(&self, limit: Duration) -> Result<(), Error> {
         let mut status = self.handle().status().clone();
         if status.why_empty().is_none() {
@@ -245,7 +245,8 @@ impl Node {
             let Some(why) = status.why_empty() else { break };
 
             let entries = self.count_entries().await;
-            if entries <= most_entries {
+            let is_missing_members = matches!(status.joined(), Err(NotReady::TooFewMembers { .. }));
+            if entries <= most_entries || is_missing_members {
                 // A stop frees the port and the directory before it returns, so the caller can start again.
                 let error = status.joined().map_or_else(not_joined, |()| Error::NotJoined(why));
                 let _ = self.stop().await;

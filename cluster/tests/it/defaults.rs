@@ -92,6 +92,25 @@ async fn a_start_with_a_part_of_the_first_transfer_on_disk_waits_for_the_rest() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_writes_of_others_do_not_prolong_a_start_with_too_few_members() {
+    let network = Network::new();
+    let [first] = network.start(["first"]).await;
+    let writes = async {
+        for number in 0..150 {
+            first.map::<bool>("seen").insert(&number.to_string(), &true).await.unwrap();
+            sleep(SECOND).await;
+        }
+    };
+
+    tokio::select! {
+        refused = network.builder("second").expect_members(3).start() => {
+            assert_matches!(refused, Err(Error::NotJoined(_)));
+        }
+        () = writes => panic!("the start should have failed"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_program_that_warms_up_right_after_its_start_is_never_announced_as_ready() {
     let network = Network::new();
     let [first] = network.start(["first"]).await;
