@@ -112,6 +112,7 @@ pub(super) async fn ready(State(app): State<App>, Query(query): Parameters) -> R
     let caught_up = app.handle.has_caught_up();
     let stale = stale || app.handle.status().replica().lacks_majority;
     let mut body = json!({"name": name, "status": status, "detail": detail, "caught_up": caught_up, "stale": stale});
+    body["session"] = json!(app.handle.status().replica().incarnation);
     if app.handle.needs_primary() {
         body["stale_ms"] = json!(app.handle.status().staleness().map(|age| age.as_millis() as u64));
     }

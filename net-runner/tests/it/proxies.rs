@@ -168,6 +168,24 @@ fn an_export_that_is_aborted_or_interrupted_starts_again_and_fails_in_the_end() 
     }
 }
 
+#[test]
+fn an_interrupted_export_is_not_repeated_on_a_node_that_has_restarted() {
+    let [before, after] = ["n1"; 2].map(|name| Node::start(name, &[]));
+    assert_eq!(before.status("PUT", "/keys/a", "1"), 200);
+    let processes = [before.http, after.http];
+    let restarts = AtomicUsize::new(0);
+    let address = proxy(move |_, request| {
+        if request.starts_with(b"GET /export") && restarts.swap(1, SeqCst) == 0 {
+            return response("200 OK", MEDIA_TYPE, "");
+        }
+        forward(processes[restarts.load(SeqCst)], request)
+    });
+
+    let done = ctl_at(address, &["export"], "");
+
+    assert!(done.status.code() == Some(3) && done.stdout.is_empty(), "{done:?}");
+}
+
 /// Starts a balancer that passes each connection to the next node.
 fn balance_connections(nodes: [SocketAddr; 2]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
