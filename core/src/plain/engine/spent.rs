@@ -8,7 +8,7 @@
 use crate::engine::Engine;
 use crate::engine::named::EntryCopy;
 use crate::id::Value;
-use crate::replicated::{Product, ReservedKey, counterpart, has_generation, writer_node};
+use crate::replicated::{LwwMap, Product, Replicated as _, ReservedKey, counterpart, has_generation, writer_node};
 use crate::time::Instant;
 
 /// Maximum number of offsets that one call deletes.
@@ -37,7 +37,8 @@ impl<S: Product> Engine<S> {
     /// members until this board next changes a counter. O(keys) on a board that has done so since its start.
     #[inline(always)]
     pub(crate) fn free_reset_parts_of_board(&mut self, now: Instant) {
-        if !S::ADJUSTABLE
+        if LwwMap::<S>::IS_THERE
+            && !S::ADJUSTABLE
             && let Some(free_own_parts) = self.free_own_parts
         {
             free_own_parts(self, now);
