@@ -15,8 +15,8 @@ macro_rules! sizes {
 }
 
 sizes! {
-    Node<Tiny>: 22_832,
-    Node<Small>: 303_392,
+    Node<Tiny>: 22_840,
+    Node<Small>: 303_400,
     Replica<Tiny>: 12_200,
     Store<Tiny>: 10_152,
     Gossip<Tiny>: 6_568,
