@@ -4,7 +4,7 @@ mod clients;
 mod membership;
 mod replacement;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
@@ -21,7 +21,7 @@ use crate::ballot::{PrimaryMode, Voters};
 use crate::stamp::LineId;
 use crate::{Config, Event, Peer, Phase, Readiness, ReplicaState, Report, Surroundings, Traffic, Transmit, Voter};
 use clients::Uncommitted;
-use membership::{CatchUp, Leaving};
+use membership::{CatchUp, Leaving, Readmission};
 
 /// The period of housekeeping.
 const TICK_US: Micros = 500 * MS;
@@ -74,7 +74,7 @@ pub(super) struct Process {
     pub(super) is_origin: bool,
     catch_up: CatchUp,
     /// The wiped members that are being removed and admitted again.
-    readmissions: Vec<Seat>,
+    readmissions: BTreeMap<Seat, Readmission>,
     leaving: Leaving,
     pub(super) phase: Phase,
     /// The node has got its first line while it was empty, so it cannot have been without one and had data.
@@ -164,7 +164,7 @@ impl Process {
             has_reached_all: false,
             is_origin: false,
             catch_up: CatchUp::after_start(outside.now_us),
-            readmissions: Vec::new(),
+            readmissions: BTreeMap::new(),
             leaving: Leaving::No,
             phase: Phase::Serving,
             has_started_in_line: false,

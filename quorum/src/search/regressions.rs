@@ -139,3 +139,23 @@ fn a_node_takes_over_again_only_when_its_earlier_commands_are_durable() {
     let member = world.process(primary).unwrap().member();
     assert_eq!(member.replica().own_seq(), member.latest_change());
 }
+
+#[test]
+fn a_wiped_member_rejoins_although_the_data_exceeds_a_burst() {
+    // In about a third of the runs, the relay reaches the entry of that member by itself.
+    for seed in 0..4 {
+        let mut world = World::new(Setup { delay_us: 70 * MS, ..Setup::calm(4) }, Dice::new(seed));
+        world.settle();
+        world.client_interval_us = Some(20 * MS);
+        world.run(10 * SECOND);
+        world.client_interval_us = None;
+        let wiped = (world.primaries()[0] + 1) % 4;
+
+        world.crash(wiped);
+        world.wipe(wiped);
+        world.start(wiped);
+
+        let has_joined = |world: &World| world.process(wiped).unwrap().member().members().count() > 1;
+        assert!(world.run_until(5 * SECOND, has_joined), "seed {seed}");
+    }
+}

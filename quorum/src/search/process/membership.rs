@@ -1,6 +1,7 @@
 //! Joining, catching up and leaving: a small model of what the peer manager and the replica task do.
 
-use rumormill_core::{Now, ServiceApi as _};
+use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Now, ServiceApi as _};
 use rumormill_sim::Micros;
 
 use super::{Process, subject};
@@ -51,6 +52,13 @@ impl Leaving {
             Self::No | Self::Approved => LeaveRequest::Absent,
         }
     }
+}
+
+/// The step of a readmission that is waiting for the disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Readmission {
+    Removing,
+    Admitting,
 }
 
 impl Process {
@@ -114,8 +122,8 @@ impl Process {
         let known = member.index_of(NAMES[peer]).and_then(|node| member.standing(node, now.at).session);
         if !is_member || known.is_none_or(|known| known >= incarnation) {
             let _ = member.add_incarnation(now, NAMES[peer], incarnation);
-        } else if !self.readmissions.contains(&peer) && member.expel(now, NAMES[peer]).is_ok() {
-            self.readmissions.push(peer);
+        } else if !self.readmissions.contains_key(&peer) && member.expel(now, NAMES[peer]).is_ok() {
+            self.readmissions.insert(peer, Readmission::Removing);
         }
     }
 
@@ -124,11 +132,18 @@ impl Process {
         if self.is_disk_full {
             self.readmissions.clear();
         }
-        for peer in std::mem::take(&mut self.readmissions) {
-            if member.members().any(|name| name == NAMES[peer]) {
-                self.readmissions.push(peer);
-            } else {
+        for (peer, mut step) in std::mem::take(&mut self.readmissions) {
+            let is_member = |member: &Member<Heap>| member.members().any(|name| name == NAMES[peer]);
+            if step == Readmission::Removing && !is_member(member) {
+                let Ok(()) = member.add_member(now, NAMES[peer]) else { continue };
+                step = Readmission::Admitting;
+            }
+
+            if step == Readmission::Admitting && is_member(member) {
+                // This notifies the peer. The relay alone may not reach its entry before the next request removes it.
                 let _ = member.add_member(now, NAMES[peer]);
+            } else {
+                self.readmissions.insert(peer, step);
             }
         }
     }
