@@ -106,6 +106,19 @@ impl Circumstances {
     }
 }
 
+impl Change {
+    /// The limits by which this write can outlive its deletion. A write with the same timestamp has causes of its own.
+    fn causes_of_return(&self) -> BTreeSet<Limit> {
+        let mut limits = self.causes.clone();
+        limits.remove(&Limit::NewerWriteLost);
+        // An old copy must not return: one process that has applied the write suffices to delete it again.
+        if limits.contains(&Limit::MissedEviction) {
+            limits.remove(&Limit::UnseenWriteAfterEviction);
+        }
+        limits
+    }
+}
+
 impl Item {
     /// Records how `value` has reached a process, if that lets it escape a deletion.
     pub(super) fn record_arrival(&mut self, witness: &Witness<'_>, value: Version, circumstances: Circumstances) {
@@ -319,12 +332,7 @@ impl Item {
         }
 
         let writes = self.writes().filter(|write| write.version == value);
-        let mut limits: BTreeSet<Limit> = writes.flat_map(|write| write.causes.iter().copied()).collect();
-        limits.remove(&Limit::NewerWriteLost);
-        // An old copy must not return: one process that has applied the value suffices to delete it again.
-        if limits.contains(&Limit::MissedEviction) {
-            limits.remove(&Limit::UnseenWriteAfterEviction);
-        }
+        let mut limits: BTreeSet<Limit> = writes.flat_map(Change::causes_of_return).collect();
 
         let is_from_old_disk = self.shown_before_restart[seat] > Some(value);
         limits.extend(is_from_old_disk.then_some(Limit::UnsavedDeletion));

@@ -273,6 +273,29 @@ fn a_write_of_a_former_member_may_stay_if_the_purging_node_had_not_applied_it() 
 }
 
 #[test]
+fn a_value_may_outlive_an_evicted_deletion_only_if_no_evicting_node_has_applied_that_write() {
+    let evicts = |story: &mut Story, seat, mark_of| {
+        story.item.record_evictions(&Witness { mark_of, ..purger(seat) }, false, &|_| false);
+    };
+    let has_applied_all = process(WRITER).mark_of;
+    let has_missed_third = |origin: Origin| if origin.author == THIRD { Mark::Missing } else { Mark::InFrontier };
+    // The first write is the writer's. The third node's one has the same timestamp, and is what the reader shows.
+    let [mut applied, unseen] = [(); 2].map(|()| {
+        let mut story = Story::written(Data::Keys);
+        story.change(THIRD, Kind::Write, VALUE);
+        story.change(WRITER, Kind::Deletion, DELETION);
+        story.read(process(THIRD), None);
+        evicts(&mut story, WRITER, &has_missed_third);
+        story
+    });
+
+    evicts(&mut applied, THIRD, has_applied_all);
+
+    assert_eq!(unseen.excuse(Span::Permanent), Some(Limit::UnseenWriteAfterEviction));
+    applied.assert_excused(Limit::MissedEviction, Span::UntilPause, &[Protocol::PlainMap]);
+}
+
+#[test]
 fn a_slow_write_is_excused_only_after_a_deletion_and_its_purge() {
     let arrives_at = |mut story: Story, witness| {
         story.change(THIRD, Kind::Write, SLOW);
