@@ -15,6 +15,8 @@ use crate::script::Change;
 
 /// The maximum number of messages to one peer in a burst.
 const BURST: usize = 8;
+/// The core takes a higher incarnation for a timestamp.
+const INCARNATIONS_COUNTED: u64 = 1 << 40;
 /// What makes the plain map scan its keys: a value with a TTL, or the offset of a counter, in a request or in gossip.
 const CAUSES_OF_SCANS: [&str; 4] = ["\"kv_write\"", "\u{fdd0}x", "\"counter_delete\"", "\u{fdd0}r"];
 
@@ -37,7 +39,8 @@ struct Output {
 /// Two copies of one node.
 pub(super) struct Pair<S: Application> {
     pub(super) node: Node<S>,
-    twin: Node<Heap>,
+    /// `None` once the two storages are meant to behave differently.
+    twin: Option<Node<Heap>>,
     pub(super) me: String,
     /// The `msg_id` of the next message.
     next_msg_id: u64,
@@ -53,7 +56,7 @@ impl<S: Application> Pair<S> {
     pub(super) fn new(options: Options, me: &str) -> Self {
         Self {
             node: Node::with_options(options).expect("the options are valid"),
-            twin: Node::with_options(options).expect("the options are valid"),
+            twin: Some(Node::with_options(options).expect("the options are valid")),
             me: me.into(),
             next_msg_id: 0,
             may_scan: false,
@@ -65,7 +68,9 @@ impl<S: Application> Pair<S> {
 
     pub(super) fn join(&mut self, ids: &[String], now: Now) {
         self.node.join(&self.me, ids.iter().map(String::as_str), now).expect("the member list is valid");
-        self.twin.join(&self.me, ids.iter().map(String::as_str), now).expect("the member list is valid");
+        if let Some(twin) = &mut self.twin {
+            twin.join(&self.me, ids.iter().map(String::as_str), now).expect("the member list is valid");
+        }
     }
 
     pub(super) fn is_initialised(&self) -> bool {
@@ -101,7 +106,9 @@ impl<S: Application> Pair<S> {
         let was_initialised = self.is_initialised();
         let before = self.state();
         let outcome = self.node.handle_line(now, line);
-        assert_eq!(outcome, self.twin.handle_line(now, line), "{}", line.escape_ascii());
+        if let Some(twin) = &mut self.twin {
+            assert_eq!(outcome, twin.handle_line(now, line), "{}", line.escape_ascii());
+        }
         assert_ne!(outcome, Err(Rejected::ReplyPending), "the previous reply should have been polled");
         let after = self.state();
 
@@ -150,7 +157,9 @@ impl<S: Application> Pair<S> {
 
     pub(super) fn handle_timeout(&mut self, now: Now, sink_bytes: usize) -> Vec<Vec<u8>> {
         self.node.handle_timeout(now);
-        self.twin.handle_timeout(now);
+        if let Some(twin) = &mut self.twin {
+            twin.handle_timeout(now);
+        }
         let Output { replies, gossip } = self.poll(now, sink_bytes);
         assert!(replies.iter().all(Option::is_none), "there should be no reply without a request");
         self.check_quiet(now);
@@ -169,7 +178,9 @@ impl<S: Application> Pair<S> {
 
         let before = self.state();
         let done = self.node.update(now, change);
-        assert_eq!(done, self.twin.update(now, change), "{change:?}");
+        if let Some(twin) = &mut self.twin {
+            assert_eq!(done, twin.update(now, change), "{change:?}");
+        }
         assert!(done.is_ok() || before == self.state(), "{change:?} failed but changed the state");
 
         let gossip = self.poll(now, sink_bytes).gossip;
@@ -177,22 +188,34 @@ impl<S: Application> Pair<S> {
         gossip
     }
 
+    /// On the heap, a node whose incarnation is a timestamp offers to read remaining times. Fixed storage has none.
+    fn drop_twin_if_it_offers_notes(&mut self) {
+        let offers_notes =
+            |member: &Member<S>| member.protocol() == Protocol::PlainMap && member.incarnation() > INCARNATIONS_COUNTED;
+        if !S::ADJUSTABLE && self.node.member().is_some_and(offers_notes) {
+            self.twin = None;
+        }
+    }
+
     /// Polls and checks all messages.
     fn poll(&mut self, now: Now, sink_bytes: usize) -> Output {
+        self.drop_twin_if_it_offers_notes();
+
         let max = 1 + BURST * self.node.limits().nodes;
         let mut replies = Vec::new();
         let mut gossip = Vec::new();
         for polled in 0.. {
             assert!(polled <= max, "at most {max} messages should be pending");
 
-            // The bytes that are written do not depend on the kind of sink.
             let mut sink = Bounded { bytes: Vec::new(), sink_bytes };
-            let mut other = Lending::new(sink_bytes);
             let polled = self.node.poll_transmit(now, &mut sink);
-            assert_eq!(polled, self.twin.poll_transmit(now, &mut other));
-            if polled.is_ok() {
+            if let Some(twin) = &mut self.twin {
+                // The bytes that are written do not depend on the kind of sink.
+                let mut other = Lending::new(sink_bytes);
+                assert_eq!(polled, twin.poll_transmit(now, &mut other));
                 let other = other.bytes();
-                assert!(sink.bytes == other, "{}\n{}", sink.bytes.escape_ascii(), other.escape_ascii());
+                let is_same = polled.is_err() || sink.bytes == other;
+                assert!(is_same, "{}\n{}", sink.bytes.escape_ascii(), other.escape_ascii());
             }
 
             match polled {
@@ -220,17 +243,21 @@ impl<S: Application> Pair<S> {
     /// Checks the invariants that hold between two inputs.
     fn check_quiet(&mut self, now: Now) {
         let wakeup = self.node.poll_timeout();
-        assert_eq!(wakeup, self.twin.poll_timeout());
         let is_later = wakeup.is_none_or(|wakeup| wakeup.at > now.at);
         assert!(is_later || self.may_scan, "{wakeup:?} is due at {now:?} and was not handled");
 
-        assert_eq!(self.node.member().map(Member::digest), self.twin.member().map(Member::digest));
-        assert_eq!(self.node.stats(), self.twin.stats());
-        assert_eq!(self.node.is_settled(), self.twin.is_settled());
+        if let Some(twin) = &self.twin {
+            assert_eq!(wakeup, twin.poll_timeout());
+            assert_eq!(self.node.member().map(Member::digest), twin.member().map(Member::digest));
+            assert_eq!(self.node.stats(), twin.stats());
+            assert_eq!(self.node.is_settled(), twin.is_settled());
+        }
 
         loop {
             let event = self.node.poll_event();
-            assert_eq!(event, self.twin.poll_event());
+            if let Some(twin) = &mut self.twin {
+                assert_eq!(event, twin.poll_event());
+            }
             if event.is_none() {
                 break;
             }
