@@ -60,6 +60,8 @@ pub(in crate::gossip) struct Link {
     state: LinkState,
     /// The last tick to the peer requested an answer, and the peer has not been heard since.
     pub(in crate::gossip) is_asked: bool,
+    /// One of the unanswered messages requested an answer. Only a node with spanning trees records that.
+    pub(in crate::gossip) owes_answer: bool,
 }
 
 impl Link {
@@ -72,6 +74,7 @@ impl Link {
         attempts: 0,
         state: LinkState::Unknown,
         is_asked: false,
+        owes_answer: false,
     };
 
     pub(in crate::gossip) const fn state(&self) -> LinkState {
@@ -108,6 +111,7 @@ impl Link {
         self.unanswered = 0;
         self.heard_at = now;
         self.is_asked = false;
+        self.owes_answer = false;
     }
 
     /// A message from the peer to another member has arrived. That does not prove that the peer hears this node.
@@ -162,6 +166,12 @@ impl Link {
     /// Whether the peer was sent messages, and nothing suggests that they arrive.
     pub(in crate::gossip) fn is_silent(&self) -> bool {
         self.unanswered > 0 && self.state != LinkState::Responsive
+    }
+
+    /// Whether the peer has ignored a request, and the next message will degrade its link.
+    pub(in crate::gossip) fn is_failing(&self, now: Instant) -> bool {
+        let is_overdue = self.owes_answer && now.ms_since(self.sent_at) > DIGEST_RETRY_INTERVAL_MS;
+        is_overdue && self.unanswered >= MESSAGES_PER_STAGE - 1
     }
 
     /// Whether the last message to the peer carried the digest and view `key`.
@@ -263,6 +273,17 @@ mod tests {
     fn a_peer_is_fresh_if_recently_heard_or_not_yet_overdue() {
         assert!(unheard(3).is_fresh(MS(90_000), 1_000) && !unheard(4).is_fresh(MS(0), 1_000));
         assert!(heard(4).is_fresh(MS(1_000), 1_000) && !heard(0).is_fresh(MS(1_001), 1_000));
+    }
+
+    #[test]
+    fn a_link_is_failing_only_after_three_messages_and_an_overdue_request() {
+        let asked = |unanswered| Link { owes_answer: true, ..heard(unanswered) };
+        let overdue = MS(DIGEST_RETRY_INTERVAL_MS + 1);
+
+        assert!(asked(3).is_failing(overdue));
+        assert!(!asked(3).is_failing(MS(DIGEST_RETRY_INTERVAL_MS)), "the answer may be in flight");
+        assert!(!asked(2).is_failing(overdue), "a single loss is common");
+        assert!(!heard(3).is_failing(overdue), "no answer was requested");
     }
 
     #[test]

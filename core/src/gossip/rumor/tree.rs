@@ -119,7 +119,7 @@ impl<S: Storage> Rumor<S> {
         for rumor in self.rumors_in_push() {
             let Some(tree) = Tree::of(rumor, shared, rows) else { continue };
             let mine = tree.place_of(my_rank);
-            has_receiver |= self.queue_children(shared, &tree, mine);
+            has_receiver |= self.queue_children(shared, &tree, mine, now);
 
             let source = rumor.source.and_then(|source| shared.ranks.rank(source));
             let is_wave = mine == Tree::ROOT || source.is_none_or(|rank| tree.pushes_to(tree.place_of(rank), mine));
@@ -143,14 +143,15 @@ impl<S: Storage> Rumor<S> {
 
     /// Queues the push in progress for the children of the place `mine`. This node also takes the place of a child that
     /// may not answer. Returns whether any message was queued.
-    fn queue_children(&self, shared: &mut Shared<S>, tree: &Tree, mine: u64) -> bool {
+    fn queue_children(&self, shared: &mut Shared<S>, tree: &Tree, mine: u64, now: Instant) -> bool {
         let mut has_receiver = false;
         let mut next = tree.first_child(mine);
         while let Some(place) = next {
             let Some(peer) = shared.ranks.node(tree.rank_at(place)) else { break };
             has_receiver |= self.try_queue_push(&mut shared.peers, &shared.agreement, peer);
 
-            let forwards = shared.peers.link(peer).state().is_healthy();
+            let link = shared.peers.link(peer);
+            let forwards = link.state().is_healthy() && !link.is_failing(now);
             let adopted = if forwards { None } else { tree.first_child(place) };
             next = adopted.or_else(|| tree.next_after_subtree(place, mine));
         }

@@ -128,6 +128,39 @@ fn a_value_reaches_all_other_nodes_whichever_node_is_down() {
     });
 }
 
+/// Broadcasts on `n0` until that node takes the place of the dead one. Counts the messages that went unanswered.
+fn messages_before_adoption(seed: u64, dead: usize) -> Option<usize> {
+    let mut sim = Sim::with_options(NODES, seed, CALM, with_trees());
+    sim.keep_log();
+    sim.run_for_ms(20_000);
+    sim.crash(dead);
+
+    for value in 0..200 {
+        let sent_before = sim.log().len();
+        broadcast(&mut sim, 0, value);
+        sim.run_for_ms(1);
+
+        let (earlier, latest) = sim.log().split_at(sent_before);
+        let receivers: BTreeSet<usize> = latest.iter().filter(|sent| sent.from == 0).map(|sent| sent.to).collect();
+        if receivers.contains(&dead) && receivers.len() > usize::from(Config::default().fanout) {
+            let since_answer = earlier.iter().rev().take_while(|sent| (sent.from, sent.to) != (dead, 0));
+            return Some(since_answer.filter(|sent| (sent.from, sent.to) == (0, dead)).count());
+        }
+        sim.run_for_ms(700);
+    }
+    None
+}
+
+#[test]
+fn a_node_takes_the_place_of_a_dead_child_after_three_unanswered_messages() {
+    for_seeds(sample(1), |seed| {
+        // It takes longer if the fourth message is no push, or none of the three was a request.
+        let fewest = (1..NODES).filter_map(|dead| messages_before_adoption(seed, dead)).min();
+
+        assert_eq!(fewest, Some(3));
+    });
+}
+
 #[test]
 fn nodes_that_reach_only_four_neighbours_spread_most_values_within_two_seconds() {
     const VALUES: usize = 40;
