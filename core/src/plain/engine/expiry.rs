@@ -154,7 +154,7 @@ impl<S: Product> Engine<S> {
         expiry.clock_log = Some(log);
     }
 
-    /// Scans for new writes and deletes expired keys. O(keys).
+    /// Scans for new writes and deletes expired keys. O(keys), but on the heap only those with a TTL or a name.
     pub(crate) fn expire_with(&mut self, expiry: &mut Expiry<S>, now: Instant) {
         // With the keyspace, a renewal leaves the value's timestamp unchanged, so this would delete renewed keys.
         if self.uses_keyspace() {
@@ -171,12 +171,18 @@ impl<S: Product> Engine<S> {
 
         expiry.due = NEVER;
         let mut deletions_left = DELETE_BATCH_SIZE;
-        for at in 0..self.replica.store.map.slots() {
-            let Replica { causality, store, .. } = &self.replica;
-            let Some((row, stamp_us)) = store.map.written(at) else { continue };
-            let Some(deadline) = expiry.deadlines.update(&store.map, at, stamp_us, now) else { continue };
+        let mut from = 0;
+        while let Some(at) = self.replica.store.map.next_watched(from) {
+            from = at + 1;
+            let map = &mut self.replica.store.map;
+            let Some((row, stamp_us)) = map.written(at) else { continue };
+            let Some(deadline) = expiry.deadlines.update(map, at, stamp_us, now) else {
+                map.unwatch_if_deleted(at);
+                continue;
+            };
 
-            let mut due = deadline.at.plus_ms(delete_delay_ms(&self.replica, causality.rows.get(row).node));
+            let writer = self.replica.causality.rows.get(row).node;
+            let mut due = deadline.at.plus_ms(delete_delay_ms(&self.replica, writer));
             if due <= now && deletions_left > 0 {
                 let is_gone = self.delete_expired(at, stamp_us, now);
                 deletions_left -= 1;

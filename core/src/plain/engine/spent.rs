@@ -77,7 +77,9 @@ impl<S: Product> Engine<S> {
 
         let mut remains = Remains::Nothing;
         let mut deleted = 0;
-        for at in 0..self.replica.store.map.slots() {
+        let mut from = 0;
+        while let Some(at) = self.replica.store.map.next_watched(from) {
+            from = at + 1;
             let Some(offset) = self.obsolete_offset(at) else { continue };
             let map = &self.replica.store.map;
             let part = map.counterpart(at);

@@ -116,3 +116,25 @@ fn an_old_tombstone_is_queued_although_the_oldest_kept_one_has_been_purged() {
     purge(&mut replica, 2);
     assert_eq!(replica.store.map.oldest_tombstone(), None);
 }
+
+#[test]
+fn scans_visit_only_the_slots_that_have_had_a_ttl_since_their_last_deletion() {
+    let mut replica = replica::<Heap>(&Limits { keys: 200, ..Small::LIMITS });
+    let watched = |map: &LwwMap<Heap>| -> Vec<u32> {
+        core::iter::successors(map.next_watched(0), |at| map.next_watched(at + 1)).collect()
+    };
+
+    // The slots lie on both sides of a word's end, and beyond a word without any.
+    let expiring = [0, 63, 64, 199];
+    for at in 0..200 {
+        let value = if expiring.contains(&at) { "\u{fdd0}x5svalue" } else { "value" };
+        replica.write(Value::Int(at.into()), Value::Text(value)).unwrap();
+    }
+    assert_eq!(watched(&replica.store.map), expiring);
+
+    replica.delete(Value::Int(63)).unwrap();
+    for at in expiring {
+        replica.store.map.unwatch_if_deleted(at);
+    }
+    assert_eq!(watched(&replica.store.map), [0, 64, 199]);
+}
