@@ -245,11 +245,11 @@ fn run_fanout(options: &test::Options, given: &Options) -> Result<(Answer, PathB
     let pool = Pool::new(&folder, &candidate, settings.nodes, stop);
     let logged = OnceCell::new();
     let mut answer = fanout::run(settings, &|bench| subject.run(&folder, bench), &|names, job| {
-        pool.run_all(names, job)?;
+        let order = pool.run_all(names, job)?;
         if let Some(warning) = names.iter().find_map(|name| subject.find_exception(&folder.join(name))) {
             logged.get_or_init(|| warning);
         }
-        Ok(())
+        Ok(order)
     })?;
     drop(pool);
 

@@ -20,7 +20,7 @@ use crate::bench::{Bench, Progress};
 use crate::history::History;
 use crate::process::Go;
 use crate::settings::Settings;
-use crate::studies::experiments::fanout::Job;
+use crate::studies::experiments::fanout::{Job, Order};
 use crate::trace::Trace;
 
 pub(super) const INTERRUPTED: &str = "interrupted before the experiment had an answer";
@@ -58,17 +58,17 @@ impl<'a> Pool<'a> {
 
     /// Calls the job for each name. After an error, overlapping runs start again one at a time, because their nodes may
     /// need the same port or lock.
-    pub(super) fn run_all(&self, names: &[String], job: Job<'_>) -> Result<(), String> {
+    pub(super) fn run_all(&self, names: &[String], job: Job<'_>) -> Result<Order, String> {
         let workers = self.parallelism.min(names.len());
         let result = self.run_on_workers(workers, names, job);
         if result.is_ok() || workers == 1 || self.stop.load(Ordering::Relaxed) > 0 {
-            return result;
+            return result.map(|()| if workers > 1 { Order::Overlapping } else { Order::InTurns });
         }
 
         self.bar.suspend(|| print("The runs take turns, because one has failed beside the others.\n"))?;
         self.bar.set_length(self.bar.position());
         self.has_failed.store(false, Ordering::Relaxed);
-        self.run_on_workers(1, names, job)
+        self.run_on_workers(1, names, job).map(|()| Order::InTurns)
     }
 
     /// Calls the job once for each name. The first error aborts the other runs.

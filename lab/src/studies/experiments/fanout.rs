@@ -16,7 +16,7 @@ use measured::{Choice, Measured, Quality, Setting};
 use runs::Runs;
 
 pub(crate) use measured::PROFILE;
-pub(crate) use runs::{Job, Pool};
+pub(crate) use runs::{Job, Order, Pool};
 
 pub(crate) const FANOUTS: [u8; 4] = [1, 2, 3, 6];
 pub(crate) const INTERVALS_MS: [u32; 3] = [50, 100, 200];

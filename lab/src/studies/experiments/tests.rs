@@ -213,7 +213,11 @@ fn an_audit_names_wrong_and_missing_figures() {
 /// The answer of `experiment fanout` for simulated nodes that are tuned through `configure`.
 fn fanout_answer(settings: &Settings) -> Answer {
     let driver = simulated(Config::default());
-    fanout::run(settings, &driver, &|names, job| (0..names.len()).try_for_each(|index| job(index, &driver))).unwrap()
+    let pool = |names: &[String], job: fanout::Job<'_>| {
+        (0..names.len()).try_for_each(|index| job(index, &driver))?;
+        Ok(fanout::Order::InTurns)
+    };
+    fanout::run(settings, &driver, &pool).unwrap()
 }
 
 #[test]
@@ -243,7 +247,8 @@ fn fanout_repeats_disturbed_runs_alone_until_that_does_not_help() {
                 trace.lateness.worst_us = if is_late(&names[index], is_alone) { SECOND / 2 } else { 0 };
                 Ok((settings, history, trace))
             })
-        })
+        })?;
+        Ok(fanout::Order::Overlapping)
     };
 
     let answer = fanout::run(&settings, &simulated(Config::default()), &pool).unwrap();

@@ -21,7 +21,14 @@ pub(crate) type Job<'a> = &'a (dyn Fn(usize, Driver<'_>) -> Result<(), String> +
 
 /// Calls a job once for each name, in parallel if it can. A name suits a folder, and replaces an earlier run of that
 /// name.
-pub(crate) type Pool<'a> = &'a dyn Fn(&[String], Job<'_>) -> Result<(), String>;
+pub(crate) type Pool<'a> = &'a dyn Fn(&[String], Job<'_>) -> Result<Order, String>;
+
+/// How a pool has made its runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    Overlapping,
+    InTurns,
+}
 
 /// What the runs leave for the report.
 #[derive(Default)]
@@ -64,41 +71,63 @@ pub(super) fn measure(calm: &Settings, choices: &[Choice], pool: Pool<'_>) -> Re
     let run_together = |order: &[usize]| {
         let names: Vec<String> = order.iter().map(|at| plans[*at].folder()).collect();
         let outcomes = Mutex::new(BTreeMap::new());
-        pool(&names, &|index, driver| {
+        let made = pool(&names, &|index, driver| {
             let outcome = plans[order[index]].run(calm, driver, &logged_bytes)?;
             outcomes.lock().unwrap_or_else(PoisonError::into_inner).insert(order[index], outcome);
             Ok(())
         })?;
         let outcomes = outcomes.into_inner().unwrap_or_else(PoisonError::into_inner);
-        Ok::<Vec<Outcome>, String>(outcomes.into_values().collect())
+        Ok::<(Vec<Outcome>, Order), String>((outcomes.into_values().collect(), made))
     };
+    let run_alone = |at| Ok(run_together(&[at])?.0.pop().expect("a pool calls the job for each name"));
 
     // The fanouts alternate, so that the runs with the most messages do not overlap each other.
     let mut order: Vec<usize> = (0..plans.len()).collect();
     order.sort_by_key(|at| {
         plans[..*at].iter().filter(|plan| plan.choice.fanout() == plans[*at].choice.fanout()).count()
     });
-    let mut outcomes = run_together(&order)?;
+    let (mut outcomes, made) = run_together(&order)?;
 
-    // A repetition that has the same problem shows that the overlap is not its cause.
-    let mut is_invalid_alone = false;
-    let mut is_busy_alone = false;
-    for (at, outcome) in outcomes.iter_mut().enumerate() {
-        let may_improve = (outcome.is_invalid() && !is_invalid_alone) || (outcome.was_late && !is_busy_alone);
-        if !may_improve {
-            continue;
-        }
-
-        let Some(mut alone) = run_together(&[at])?.pop() else { break };
-        is_invalid_alone |= alone.is_invalid();
-        is_busy_alone |= alone.was_busy;
-        if outcome.is_invalid() && !alone.is_invalid() {
-            let mistake = outcome.mistake.take().unwrap_or_default();
-            alone.warnings.push(format!("This run is a repetition, because the first was invalid. {mistake}"));
-        }
-        *outcome = alone;
+    if made == Order::Overlapping {
+        repeat_disturbed_runs(&mut outcomes, run_alone)?;
     }
     Ok(collect(&plans, outcomes))
+}
+
+/// Replaces the outcomes that the overlap may have spoiled by those of runs that have the machine to themselves.
+///
+/// A single invalid run stands, because repeating it until it passes would hide a rare bug of the node.
+fn repeat_disturbed_runs(
+    outcomes: &mut [Outcome],
+    run_alone: impl Fn(usize) -> Result<Outcome, String>,
+) -> Result<(), String> {
+    let invalid: Vec<usize> = (0..outcomes.len()).filter(|at| outcomes[*at].is_invalid()).collect();
+    if let [first, _, ..] = invalid[..] {
+        let mistake = outcomes[first].mistake.take().unwrap_or_default();
+        outcomes[first] = run_alone(first)?;
+
+        // Whatever the nodes share can also have distorted the valid runs.
+        if !outcomes[first].is_invalid() {
+            for at in (0..outcomes.len()).filter(|at| *at != first) {
+                outcomes[at] = run_alone(at)?;
+            }
+            outcomes[first].warnings.push(format!(
+                "All runs were repeated in turns, because {} failed while they overlapped, and this one then passed \
+                 alone. The nodes of different runs may share a file. {mistake}",
+                invalid.len()
+            ));
+            return Ok(());
+        }
+    }
+
+    for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, run)| run.was_late && !run.is_invalid()) {
+        *outcome = run_alone(at)?;
+        // The overlap is not the cause.
+        if outcome.was_busy {
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn collect(plans: &[Plan], outcomes: Vec<Outcome>) -> Runs {
