@@ -5,7 +5,7 @@ use crate::engine::Engine;
 use crate::gossip::Rule;
 use crate::id::NodeIndex;
 use crate::replicated::{Membership, Product, Status, WriteError};
-use crate::storage::{Buf, Storage};
+use crate::storage::{Buf, Part as _, Storage};
 use crate::time::{Instant, Now};
 
 /// The state of this node's departure from the cluster.
@@ -14,11 +14,13 @@ pub(in crate::engine) struct Departure<S: Storage> {
     pub(super) step: Step,
     /// For each row, the highest dot that this node stored when the handover began.
     frontiers: S::Changing<u64>,
+    /// The membership number that this node has last written for itself. `None` on fixed storage.
+    written_number: Option<S::Chosen<u64>>,
 }
 
 impl<S: Storage> Default for Departure<S> {
     fn default() -> Self {
-        Self { step: Step::Staying, frontiers: S::Changing::with_limit(0) }
+        Self { step: Step::Staying, frontiers: S::Changing::with_limit(0), written_number: None }
     }
 }
 
@@ -182,6 +184,10 @@ impl<S: Product> Engine<S> {
 
         match self.departure.step {
             Step::Staying => {}
+            Step::HandingOver(_) if own_status == Some(Status::In) && self.is_departure_outdated() => {
+                // If the entry cannot be stored, the next call retries.
+                let _ = self.write_status_while_leaving(Status::Leaving, now);
+            }
             Step::HandingOver(_) if own_status != Some(Status::Leaving) => {
                 // The node was asked to stay, was removed, or could not write the entry because its disk was full.
                 self.departure.step = Step::Staying;
@@ -218,15 +224,27 @@ impl<S: Product> Engine<S> {
             }
         }
 
-        // The announcement is itself a local change. If it cannot be stored, the next call retries.
-        self.accept_local_changes();
-        let written = self.write_own_status(Status::Out, now);
+        // If the announcement cannot be stored, the next call retries.
+        let written = self.write_status_while_leaving(Status::Out, now);
         if written.is_ok() {
             self.departure.step = Step::Announced(self.replica.last_seq());
         }
-        self.reject_local_changes();
-
         self.sync_membership(now);
+    }
+
+    /// Whether this node's entry was replaced for a higher incarnation of its name, as after a correction of its clock.
+    /// A request to stay only advances the entry to the next number.
+    fn is_departure_outdated(&self) -> bool {
+        let number = self.replica.store.members.number(self.me());
+        self.departure.written_number.as_deref().is_some_and(|written| number > Status::In.after(*written))
+    }
+
+    /// The entry is itself a local change, which a leaving node rejects otherwise.
+    fn write_status_while_leaving(&mut self, status: Status, now: Instant) -> Result<(), WriteError> {
+        self.accept_local_changes();
+        let written = self.write_own_status(status, now);
+        self.reject_local_changes();
+        written
     }
 
     fn write_own_status(&mut self, status: Status, now: Instant) -> Result<(), WriteError> {
@@ -234,7 +252,10 @@ impl<S: Product> Engine<S> {
 
         let me = self.me();
         let before = self.replica.store.members.number(me).max(status.number(self.gossip.incarnation()) - 1);
-        self.write_member_number(me, status.after(before), now)
+        let number = status.after(before);
+        self.write_member_number(me, number, now)?;
+        self.departure.written_number = S::Chosen::new(number);
+        Ok(())
     }
 
     /// Checks whether a peer's entry confirms this node's departure. A peer that knows of the departure ignores this

@@ -37,6 +37,34 @@ fn a_write_that_waits_for_the_disk_is_handed_over_before_the_announcement() {
 }
 
 #[test]
+fn a_node_leaves_although_its_peer_knows_a_higher_incarnation_of_it() {
+    let restart = |cluster: &mut Sim, config: Config, incarnation| {
+        cluster.crash(0);
+        cluster.start(0, |seat| {
+            let config = Config { incarnation, ..seat.config(config) };
+            let mut node = Node::with_options(purging(config, Heap::LIMITS)).unwrap();
+            node.join("n0", ["n0", "n1"], seat.now).unwrap();
+            node
+        });
+    };
+
+    for strategy in Strategy::ALL {
+        let mut cluster = cluster(2, 2, with(strategy), 1);
+        restart(&mut cluster, with(strategy), 1_000_000);
+        broadcast(&mut cluster, 0, 1);
+        cluster.fall_silent(60_000);
+
+        // As after a correction of its clock.
+        restart(&mut cluster, with(strategy), 1_000);
+        ask(&mut cluster, 0, json!({"type": "leave"}));
+        cluster.fall_silent(60_000);
+
+        assert_eq!(members(&cluster, 0), ["n0"], "{strategy:?}");
+        assert_eq!(members(&cluster, 1), ["n1"], "{strategy:?}");
+    }
+}
+
+#[test]
 fn a_node_cannot_cancel_a_departure_that_it_has_announced() {
     for strategy in Strategy::ALL {
         let mut cluster = cluster(2, 2, with(strategy), 1);
