@@ -172,7 +172,35 @@ fn available_memory_kb() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::process::Program;
     use crate::settings::SECOND;
+
+    #[test]
+    fn all_runs_start_again_in_turns_after_one_has_failed_beside_others() {
+        let candidate = Candidate {
+            name: "node".to_owned(),
+            program: Program { path: "node".into(), args: Vec::new(), others: Vec::new() },
+            tuning: None,
+            falls_silent: false,
+            recorded: Default::default(),
+            origin: ".".into(),
+            has_own_folders: true,
+        };
+        let stop = AtomicUsize::new(0);
+        let pool = Pool::new(Path::new("."), &candidate, 2, &stop);
+        let names = ["first", "second", "third"].map(str::to_owned);
+        let is_port_taken = AtomicBool::new(true);
+        let started = Mutex::new(Vec::new());
+        let job: Job<'_> = &|index, _| {
+            started.lock().unwrap().push(index);
+            let fails = is_port_taken.swap(false, Ordering::Relaxed);
+            if fails { Err("Address already in use".to_owned()) } else { Ok(()) }
+        };
+
+        assert_eq!(pool.run_all(&names, job), Ok(Order::InTurns));
+        assert!(started.lock().unwrap().ends_with(&[0, 1, 2]));
+        assert_eq!(pool.run_all(&names, job), Ok(Order::Overlapping));
+    }
 
     #[test]
     fn loads_overlap_only_after_a_head_start_and_while_the_clients_keep_their_rate() {

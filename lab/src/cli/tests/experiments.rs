@@ -91,35 +91,21 @@ fn a_latency_that_only_reads_reveal_is_marked_as_a_bound() {
     assert_contains(&output, &["includes the wait for a client's read"]);
 }
 
-/// A node that crashes once in each run whose folder has one of these names.
-fn crashes_once_in(test: &str, folders: &str) -> String {
-    format!(
-        "import os\nfor folder in {folders}:\n    if folder not in os.getcwd(): continue\n    \
-         try: os.mkdir('{}' + folder)\n    except FileExistsError: pass\n    else: CRASH = True{}",
-        path(test).display(),
-        flood_with("elif kind == 'broadcast' and 'CRASH' in globals(): raise KeyError('once')")
-    )
-}
-
 #[test]
-fn a_single_invalid_run_of_fanout_is_not_repeated() {
-    let source = crashes_once_in("crashed-once", "['your-node-calm']");
+fn fanout_reports_a_node_that_crashes_once_and_keeps_its_log() {
+    // Only the runs of the settings have their working directory in a folder with this name.
+    let crashes_once = format!(
+        "import os\nif 'your-node-calm' in os.getcwd():\n    try: os.mkdir('{}')\n    except FileExistsError: pass\n    \
+         else: CRASH = True{}",
+        path("crashed").display(),
+        flood_with("elif kind == 'broadcast' and 'CRASH' in globals(): raise KeyError('once')")
+    );
 
-    let output = run("once", "experiment fanout --node-count 2 --rate 10", &source);
+    let output = run("once", "experiment fanout --node-count 2 --rate 10", &crashes_once);
 
     assert_contains(between(&output, "your node", "Warning"), &["invalid"]);
     let logs = ["n0", "n1"].map(|node| result_file("once", &format!("your-node-calm/nodes/{node}.log")));
     assert_contains(&logs.concat(), &["KeyError: 'once'"]);
-}
-
-#[test]
-fn the_runs_of_fanout_are_repeated_in_turns_if_several_fail_only_while_they_overlap() {
-    let source = crashes_once_in("crashed-twice", "['your-node-calm', 'your-node-partition']");
-
-    let output = run("twice", "experiment fanout --node-count 2 --rate 10", &source);
-
-    assert_contains(&one_line(&output), &["repeated in turns, because 2 failed", "KeyError: 'once'"]);
-    assert_contains(between(&output, "your node", "Warning"), &["lossy"]);
 }
 
 #[test]
@@ -132,20 +118,6 @@ fn the_runs_of_fanout_take_turns_if_the_nodes_need_the_users_directory() {
 
     assert_contains(&output, &["take turns, because the nodes work only in this directory", "your node"]);
     assert!(!output.contains("invalid"), "{output}");
-}
-
-#[test]
-fn the_runs_of_fanout_take_turns_after_a_node_has_failed_to_start_beside_others() {
-    // Whether two runs want a port at the same time is a race, so the node fails once instead.
-    let fails_once = format!(
-        "import os\nif 'your-node-calm' in os.getcwd():\n    try: os.mkdir('{}')\n    except FileExistsError: pass\n    \
-         else: raise OSError('Address already in use'){FLOOD}",
-        path("port-was-taken").display()
-    );
-
-    let output = run("port-taken", "experiment fanout --node-count 2 --rate 10", &fails_once);
-
-    assert_contains(&output, &["take turns, because one has failed beside the others", "lossy"]);
 }
 
 #[test]

@@ -11,7 +11,7 @@
 //! confirmations take longer. A report therefore accepts any longer confirmation. It also grants another program some
 //! slack, such as 15 % of all reads, and calls `convergence_ms` right up to twice the lab's time.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use clap::Parser as _;
 use rumormill::options::Options;
@@ -256,6 +256,46 @@ fn fanout_repeats_disturbed_runs_alone_until_that_does_not_help() {
     assert_eq!(repeated.take(), disturbed[..2]);
     let late = answer.warnings.iter().filter_map(|warning| Some(warning.split_once(": The machine")?.0));
     assert_eq!(late.collect::<Vec<_>>(), ["2/50, calm", "6/200, calm"]);
+}
+
+/// Makes the named runs of `fanout` invalid while they overlap. Returns the answer, and how many runs were repeated.
+fn fanout_with_invalid_runs(invalid: &[&str], are_invalid_alone: bool) -> (Answer, usize) {
+    let settings = Settings { nodes: 2, rate: 5.0, time_limit_us: SECOND, ..settings(Workload::Broadcast, 0) };
+    let repeated = Cell::new(0);
+    let pool = |names: &[String], job: fanout::Job<'_>| {
+        let is_alone = names.len() == 1;
+        repeated.update(|count| count + usize::from(is_alone));
+        (0..names.len()).try_for_each(|index| {
+            job(index, &|bench| {
+                let (settings, history, mut trace) = simulated(Config::default())(bench)?;
+                if invalid.contains(&&*names[index]) && (!is_alone || are_invalid_alone) {
+                    trace.views.returned.push((0, 0, 1));
+                }
+                Ok((settings, history, trace))
+            })
+        })?;
+        Ok(fanout::Order::Overlapping)
+    };
+
+    let answer = fanout::run(&settings, &simulated(Config::default()), &pool).unwrap();
+    (answer, repeated.get())
+}
+
+#[test]
+fn fanout_repeats_all_runs_only_if_several_are_invalid_and_the_first_passes_alone() {
+    let invalid_rows = |answer: &Answer| answer.table.iter().filter(|row| row.concat().contains("invalid")).count();
+    let several = ["1-100-calm", "2-50-calm"];
+
+    let (single, repeated) = fanout_with_invalid_runs(&several[..1], false);
+    assert_eq!((invalid_rows(&single), repeated), (1, 0));
+
+    let (persistent, repeated) = fanout_with_invalid_runs(&several, true);
+    assert_eq!((invalid_rows(&persistent), repeated), (2, 1));
+
+    // Each of the twelve settings has two runs.
+    let (disturbed, repeated) = fanout_with_invalid_runs(&several, false);
+    assert_eq!((invalid_rows(&disturbed), repeated), (0, 24));
+    assert!(disturbed.warnings.concat().contains("repeated in turns, because 2 failed"), "{:?}", disturbed.warnings);
 }
 
 /// The number in a cell such as "1,250 ms".

@@ -81,6 +81,12 @@ pub(super) fn measure(calm: &Settings, choices: &[Choice], pool: Pool<'_>) -> Re
     };
     let run_alone = |at| Ok(run_together(&[at])?.0.pop().expect("a pool calls the job for each name"));
 
+    // Two runs gain little from an overlap, and cannot show whether it has caused a failure.
+    if choices.len() == 1 {
+        let outcomes = (0..plans.len()).map(run_alone).collect::<Result<_, String>>()?;
+        return Ok(collect(&plans, outcomes));
+    }
+
     // The fanouts alternate, so that the runs with the most messages do not overlap each other.
     let mut order: Vec<usize> = (0..plans.len()).collect();
     order.sort_by_key(|at| {
