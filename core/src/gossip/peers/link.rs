@@ -45,6 +45,15 @@ impl LinkState {
     }
 }
 
+/// The kinds of message, ordered by how much it means if one stays unanswered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::gossip) enum MessageKind {
+    /// Only a digest. The node that completes an agreement sends one to every peer.
+    Notice,
+    Entries,
+    Request,
+}
+
 /// The link to one incarnation of a peer.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::gossip) struct Link {
@@ -60,8 +69,8 @@ pub(in crate::gossip) struct Link {
     state: LinkState,
     /// The last tick to the peer requested an answer, and the peer has not been heard since.
     pub(in crate::gossip) is_asked: bool,
-    /// One of the unanswered messages requested an answer. Only a node with spanning trees records that.
-    pub(in crate::gossip) owes_answer: bool,
+    /// The most telling of the unanswered messages. Only a node with spanning trees records it.
+    unanswered_kind: MessageKind,
 }
 
 impl Link {
@@ -74,7 +83,7 @@ impl Link {
         attempts: 0,
         state: LinkState::Unknown,
         is_asked: false,
-        owes_answer: false,
+        unanswered_kind: MessageKind::Notice,
     };
 
     pub(in crate::gossip) const fn state(&self) -> LinkState {
@@ -95,6 +104,11 @@ impl Link {
         self.state.is_distant() && !was_distant
     }
 
+    /// Records what the message that was just sent has contained.
+    pub(in crate::gossip) fn record_kind(&mut self, kind: MessageKind) {
+        self.unanswered_kind = self.unanswered_kind.max(kind);
+    }
+
     fn degrade(&mut self) {
         self.attempts = 0;
         self.state = match self.state {
@@ -111,7 +125,7 @@ impl Link {
         self.unanswered = 0;
         self.heard_at = now;
         self.is_asked = false;
-        self.owes_answer = false;
+        self.unanswered_kind = MessageKind::Notice;
     }
 
     /// A message from the peer to another member has arrived. That does not prove that the peer hears this node.
@@ -163,14 +177,15 @@ impl Link {
         self.unanswered
     }
 
-    /// Whether the peer was sent messages, and nothing suggests that they arrive.
+    /// Whether the peer was sent more than notices, and nothing suggests that they arrive.
     pub(in crate::gossip) fn is_silent(&self) -> bool {
-        self.unanswered > 0 && self.state != LinkState::Responsive
+        self.unanswered > 0 && self.unanswered_kind > MessageKind::Notice && self.state != LinkState::Responsive
     }
 
     /// Whether the peer has ignored a request, and the next message will degrade its link.
     pub(in crate::gossip) fn is_failing(&self, now: Instant) -> bool {
-        let is_overdue = self.owes_answer && now.ms_since(self.sent_at) > DIGEST_RETRY_INTERVAL_MS;
+        let owes_answer = self.unanswered_kind == MessageKind::Request;
+        let is_overdue = owes_answer && now.ms_since(self.sent_at) > DIGEST_RETRY_INTERVAL_MS;
         is_overdue && self.unanswered >= MESSAGES_PER_STAGE - 1
     }
 
@@ -277,13 +292,25 @@ mod tests {
 
     #[test]
     fn a_link_is_failing_only_after_three_messages_and_an_overdue_request() {
-        let asked = |unanswered| Link { owes_answer: true, ..heard(unanswered) };
+        let asked = |unanswered| Link { unanswered_kind: MessageKind::Request, ..heard(unanswered) };
         let overdue = MS(DIGEST_RETRY_INTERVAL_MS + 1);
 
         assert!(asked(3).is_failing(overdue));
         assert!(!asked(3).is_failing(MS(DIGEST_RETRY_INTERVAL_MS)), "the answer may be in flight");
         assert!(!asked(2).is_failing(overdue), "a single loss is common");
         assert!(!heard(3).is_failing(overdue), "no answer was requested");
+    }
+
+    #[test]
+    fn an_unanswered_notice_does_not_make_a_peer_silent() {
+        let mut link = unheard(1);
+
+        link.record_kind(MessageKind::Notice);
+        assert!(!link.is_silent());
+
+        link.record_kind(MessageKind::Entries);
+        link.record_kind(MessageKind::Notice);
+        assert!(link.is_silent());
     }
 
     #[test]
