@@ -66,19 +66,13 @@ fn a_simulation_with_both_protocols_is_refused() {
 }
 
 #[test]
-fn starts_without_state_under_a_stopped_or_late_clock_are_a_documented_limit() {
+fn starts_without_state_under_a_stopped_clock_are_a_documented_limit() {
     let stopped = "1 clock n1 rate 0\n2 replace n1\n4 replace n1\n";
     // The second process cannot learn which dots the first has used.
     let stopped_apart =
         "1 clock n1 rate 0\n2 replace n1\n2.9 isolate n1 n0\n2.9 isolate n1 n2\n4 replace n1\n4.1 heal\n";
-    // The process leaves before a round trip can show that its incarnation is too low.
-    let late = "3 clock n1 -400\n3 replace n1\n3.1 leave n1\n";
 
-    let cases = [
-        (stopped, "-w unique-ids --rate 10"),
-        (stopped_apart, "-w g-set --rate 50 --latency 100"),
-        (late, "-w kv --rate 1 --latency 400"),
-    ];
+    let cases = [(stopped, "-w unique-ids --rate 10"), (stopped_apart, "-w g-set --rate 50 --latency 100")];
 
     for (schedule, load) in cases {
         std::fs::write(std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("starts.schedule"), schedule).unwrap();
@@ -89,6 +83,14 @@ fn starts_without_state_under_a_stopped_or_late_clock_are_a_documented_limit() {
         assert_eq!(status, Some(1), "{out}{err}");
         assert!(out.contains("2 of the invalid runs met a documented limit"), "{out}");
     }
+}
+
+#[test]
+fn a_node_with_a_late_clock_leaves_before_it_has_corrected_its_incarnation() {
+    let schedule = "3 clock n1 -400\n3 replace n1\n3.1 leave n1\n";
+    let options = "-w kv --rate 1 --latency 400 --node-count 3 --network precise --time-limit 8 --seeds 2";
+
+    assert_eq!(totals("late-leave", schedule, options).invalid, 0);
 }
 
 /// The totals of `sim --summary`.
