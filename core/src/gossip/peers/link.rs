@@ -69,7 +69,7 @@ pub(in crate::gossip) struct Link {
     state: LinkState,
     /// The last tick to the peer requested an answer, and the peer has not been heard since.
     pub(in crate::gossip) is_asked: bool,
-    /// The most telling of the unanswered messages. Only a node with spanning trees records it.
+    /// The highest kind among the unanswered messages. Only a node with spanning trees records it.
     unanswered_kind: MessageKind,
 }
 
