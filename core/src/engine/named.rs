@@ -218,23 +218,31 @@ impl<S: Product> Engine<S> {
     pub(crate) fn insert(&mut self, set: &str, element: &str, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let named = Named::Element { set, element };
         let key = self.own_key(&named, NO_GENERATION)?;
+
+        // The write ends the members' agreement, which may be the only proof of what they store.
+        let replacement_us = if self.uses_keyspace() { self.stamp_of_replacement(named) } else { None };
         let accepted = self.change(&Change::Write { key: Value::Text(&key), value: Value::Int(1) }, now)?;
-        if !self.uses_keyspace() {
-            return Ok(accepted);
-        }
+        let Some(replacement_us) = replacement_us else { return Ok(accepted) };
 
-        // The entries of ended epochs are removed, or each restart would leave one behind. The newest of them has to
-        // stay, because the new entry cannot stand in for it: another addition supersedes the new entry and moves it
-        // behind the removals, so a peer can receive those alone, and keeps no entry if this node is then lost.
-        let ended = self.replica.store.map.named(named).filter_map(|at| self.stamp_in_ended_epoch(at));
-        let newest_us = ended.max().unwrap_or(0);
-        let is_replaced = |engine: &Self, at| engine.stamp_in_ended_epoch(at).is_some_and(|at_us| at_us < newest_us);
-
+        // Older entries of ended epochs are removed, or each restart would leave one behind.
+        let is_replaced =
+            |engine: &Self, at| engine.stamp_in_ended_epoch(at).is_some_and(|at_us| at_us < replacement_us);
         match self.remove_stored(&named, now, is_replaced) {
             Ok(Some(last_removal)) => Ok(Some(last_removal)),
             // The element was added even if an old entry could not be removed.
             Ok(None) | Err(_) => Ok(accepted),
         }
+    }
+
+    /// The timestamp of the newest entry of an element that can stand in for the older ones.
+    ///
+    /// Every member must have that entry. One that received the removals first would lose the element, and for good if
+    /// this node were then lost. Its epoch must have ended too, or a member may have only a skip for it.
+    fn stamp_of_replacement(&self, element: Named<'_>) -> Option<u64> {
+        let map = &self.replica.store.map;
+        let is_everywhere = |dot| self.gossip.is_on_every_member(dot, self.replica.sum().short());
+        let stamp_us = |at| self.stamp_in_ended_epoch(at).filter(|_| map.dot(at).is_some_and(is_everywhere));
+        map.named(element).filter_map(stamp_us).max()
     }
 
     /// The timestamp of the entry in a slot, if its epoch has ended.

@@ -40,7 +40,7 @@ fn an_element_survives_an_author_that_adds_it_again_and_is_lost_during_the_catch
         execute(&mut sim, ADD);
         sim.fall_silent(60_000);
 
-        // The restart leaves that entry in an ended epoch. A later addition removes such entries, except the newest.
+        // The restart leaves that entry in an ended epoch. A later addition must not remove the only such entry.
         sim.restart(WRITER, None);
         sim.fall_silent(60_000);
 

@@ -1,4 +1,4 @@
-//! Additions to named sets on a node whose incarnation is too low, as after a start under a clock that has gone back.
+//! Additions to named sets on a node that restarts, also with an incarnation that is too low.
 
 use super::*;
 
@@ -59,4 +59,57 @@ fn a_node_that_waits_for_a_higher_incarnation_keeps_its_additions() {
 
     sim.fall_silent(120_000);
     assert!((0..3).all(|at| sim.member(at).set_contains("days", "monday")), "{}", sim.summary());
+}
+
+#[test]
+fn a_returning_member_keeps_an_element_that_was_added_again_in_later_epochs() {
+    const ABSENT: usize = 0;
+    const BACKLOG: i64 = 3_000;
+
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 3 * BACKLOG as usize);
+        insert(&mut sim, WRITER, "monday");
+        sim.fall_silent(60_000);
+
+        // In both epochs, the backlog precedes the entry that stays. A removal by the first addition would overtake it.
+        sim.partition(&[ABSENT]);
+        for keys in [0..BACKLOG, BACKLOG..2 * BACKLOG] {
+            sim.restart(WRITER);
+            sim.run_for_ms(5_000);
+            insert(&mut sim, WRITER, "monday");
+            for key in keys {
+                sim.put(WRITER, key, None);
+            }
+            insert(&mut sim, WRITER, "monday");
+            sim.run_for_ms(5_000);
+        }
+
+        sim.heal();
+        while keys_of(sim.member(ABSENT)).len() < 2 * BACKLOG as usize {
+            sim.step(u64::MAX).expect("the peers have a backlog");
+            assert!(sim.member(ABSENT).set_contains("days", "monday"), "{strategy:?}");
+        }
+    }
+}
+
+#[test]
+fn restarts_under_constant_writes_leave_two_entries_of_an_element() {
+    const BUSY_KEY: i64 = 0;
+
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::start(Setup { nodes: vec![options(strategy, 100); 7], ..Setup::default() });
+        sim.warm_up();
+
+        for _ in 0..10 {
+            sim.restart(WRITER);
+            for _ in 0..500 {
+                sim.put(0, BUSY_KEY, None);
+                sim.run_for_ms(10);
+            }
+            insert(&mut sim, WRITER, "monday");
+        }
+
+        sim.fall_silent(60_000);
+        assert_eq!(sim.used(0), 1 + 2, "{strategy:?}: the busy key, and the element of the last two epochs");
+    }
 }
