@@ -167,6 +167,16 @@ fn leases_on_25_nodes_are_not_noisy_after_faults() {
 }
 
 #[test]
+fn a_value_under_the_rank_of_an_unknown_view_does_not_count_as_delivered() {
+    // Value 18 reaches the restarted n1 only in a row that has a rank. Then all nodes that store it crash.
+    assert_command_is_valid(
+        "-w g-set --node-count 3 --rate 10 --time-limit 10 --network precise --latency 400 --latency-dist exponential \
+         --nemesis duplicate,kill,loss,partition --nemesis-interval 1 --loss-rate 0.3 --recovery 1200 --seed 494951858 \
+         -- --gossip-interval-ms 1000 --max-message-bytes 8000",
+    );
+}
+
+#[test]
 fn nodes_that_never_go_quiet_are_noisy_after_a_long_recovery() {
     // n1 cannot store all values, so its peer keeps offering them. The checkers of the data are ignored.
     let command = "sim --node-count 2 --rate 20 --time-limit 2 --writers 1 --ignore final-state,convergence,set-full \
