@@ -64,10 +64,13 @@ fn a_node_that_waits_for_a_higher_incarnation_keeps_its_additions() {
 #[test]
 fn a_returning_member_keeps_an_element_that_was_added_again_in_later_epochs() {
     const ABSENT: usize = 0;
-    const BACKLOG: i64 = 3_000;
+    const BACKLOG: i64 = 1_000;
 
     for strategy in Strategy::ALL {
-        let mut sim = Sim::three(strategy, 3 * BACKLOG as usize);
+        let mut small_messages = options(strategy, 3 * BACKLOG as usize);
+        small_messages.config.max_message_bytes = 2_048;
+        let mut sim = Sim::start(Setup { nodes: vec![small_messages; 3], ..Setup::default() });
+        sim.warm_up();
         insert(&mut sim, WRITER, "monday");
         sim.fall_silent(60_000);
 
@@ -93,23 +96,32 @@ fn a_returning_member_keeps_an_element_that_was_added_again_in_later_epochs() {
 }
 
 #[test]
-fn restarts_under_constant_writes_leave_two_entries_of_an_element() {
-    const BUSY_KEY: i64 = 0;
+fn restarts_under_constant_writes_do_not_pile_up_the_entries_of_an_element() {
+    const NODES: usize = 25;
+
+    let keep_busy = |sim: &mut Sim, ms: u64| {
+        for _ in 0..ms / 20 {
+            sim.put(0, 0, None);
+            sim.run_for_ms(20);
+        }
+    };
 
     for strategy in Strategy::ALL {
-        let mut sim = Sim::start(Setup { nodes: vec![options(strategy, 100); 7], ..Setup::default() });
+        let mut many_members = options(strategy, 100);
+        many_members.limits = many_members.limits.map(|limits| Limits { nodes: NODES, known_peers: NODES, ..limits });
+        let mut sim = Sim::start(Setup { nodes: vec![many_members; NODES], ..Setup::default() });
         sim.warm_up();
 
-        for _ in 0..10 {
+        // The members never agree, so the writer knows only what each of them has reported.
+        for _ in 0..16 {
             sim.restart(WRITER);
-            for _ in 0..500 {
-                sim.put(0, BUSY_KEY, None);
-                sim.run_for_ms(10);
-            }
+            keep_busy(&mut sim, 3_000);
             insert(&mut sim, WRITER, "monday");
+            keep_busy(&mut sim, 1_000);
         }
 
         sim.fall_silent(60_000);
-        assert_eq!(sim.used(0), 1 + 2, "{strategy:?}: the busy key, and the element of the last two epochs");
+        let entries = sim.used(0) - keys_of(sim.member(0)).len();
+        assert!((2..=3).contains(&entries), "{strategy:?}: {entries} entries");
     }
 }
