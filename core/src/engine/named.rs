@@ -10,6 +10,8 @@
 //!   *generation* of its key. Boards and their gateways have no space for that: they continue the key, and delete its
 //!   offset together with it.
 
+use core::ops::Range;
+
 use super::Engine;
 use crate::causality::RowRefused;
 use crate::id::{Value, json_len};
@@ -220,13 +222,13 @@ impl<S: Product> Engine<S> {
         let key = self.own_key(&named, NO_GENERATION)?;
 
         // The write ends the members' agreement, which may be the only proof of what they store.
-        let replacement_us = if self.uses_keyspace() { self.stamp_of_replacement(named) } else { None };
+        let replaced_us = if self.uses_keyspace() { self.stamps_of_replaced_entries(named) } else { None };
         let accepted = self.change(&Change::Write { key: Value::Text(&key), value: Value::Int(1) }, now)?;
-        let Some(replacement_us) = replacement_us else { return Ok(accepted) };
+        let Some(replaced_us) = replaced_us else { return Ok(accepted) };
 
-        // Older entries of ended epochs are removed, or each restart would leave one behind.
+        // Without these removals, each restart would leave an entry behind.
         let is_replaced =
-            |engine: &Self, at| engine.stamp_in_ended_epoch(at).is_some_and(|at_us| at_us < replacement_us);
+            |engine: &Self, at| engine.stamp_in_ended_epoch(at).is_some_and(|us| replaced_us.contains(&us));
         match self.remove_stored(&named, now, is_replaced) {
             Ok(Some(last_removal)) => Ok(Some(last_removal)),
             // The element was added even if an old entry could not be removed.
@@ -234,15 +236,19 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// The timestamp of the newest entry of an element that can stand in for the older ones.
+    /// The timestamps of the entries of ended epochs that an element no longer needs.
     ///
-    /// Every member must have that entry. One that received the removals first would lose the element, and for good if
-    /// this node were then lost. Its epoch must have ended too, or a member may have only a skip for it.
-    fn stamp_of_replacement(&self, element: Named<'_>) -> Option<u64> {
+    /// A member can receive the removals before the entries that stay. It would then lose the element, and for good if
+    /// this node were lost. The present epoch's entry cannot prevent that, because the next addition supersedes it. So
+    /// the newest of the others stays, and until every member is known to have that one, the oldest too.
+    fn stamps_of_replaced_entries(&self, element: Named<'_>) -> Option<Range<u64>> {
         let map = &self.replica.store.map;
-        let is_everywhere = |dot| self.gossip.is_on_every_member(dot, self.replica.sum().short());
-        let stamp_us = |at| self.stamp_in_ended_epoch(at).filter(|_| map.dot(at).is_some_and(is_everywhere));
-        map.named(element).filter_map(stamp_us).max()
+        let ended = || map.named(element).filter_map(|at| Some((self.stamp_in_ended_epoch(at)?, at)));
+        let (oldest_us, _) = ended().min()?;
+        let (newest_us, newest) = ended().max()?;
+
+        let keeps_oldest = !self.gossip.is_on_every_member(map.dot(newest)?, self.replica.sum().short());
+        Some(oldest_us + u64::from(keeps_oldest)..newest_us)
     }
 
     /// The timestamp of the entry in a slot, if its epoch has ended.

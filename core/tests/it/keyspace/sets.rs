@@ -125,3 +125,24 @@ fn restarts_under_constant_writes_do_not_pile_up_the_entries_of_an_element() {
         assert!((2..=3).contains(&entries), "{strategy:?}: {entries} entries");
     }
 }
+
+#[test]
+fn a_member_that_stays_down_costs_one_more_entry_of_an_element() {
+    const ABSENT: usize = 0;
+
+    let mut sim = Sim::three(Strategy::Rumor, 100);
+    sim.crash(ABSENT);
+    for _ in 0..10 {
+        sim.restart(WRITER);
+        sim.run_for_ms(10_000);
+        insert(&mut sim, WRITER, "monday");
+        sim.run_for_ms(10_000);
+    }
+    assert_eq!(sim.member(WRITER).store().map.stored().count(), 3);
+
+    sim.restart(ABSENT);
+    sim.fall_silent(60_000);
+    insert(&mut sim, WRITER, "monday");
+    sim.fall_silent(60_000);
+    assert_eq!(sim.member(WRITER).store().map.stored().count(), 2);
+}
