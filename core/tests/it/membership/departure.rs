@@ -36,18 +36,42 @@ fn a_write_that_waits_for_the_disk_is_handed_over_before_the_announcement() {
     }
 }
 
+/// Restarts n0 of a pair without its data.
+fn restart(cluster: &mut Sim, config: Config, incarnation: u64) {
+    cluster.crash(0);
+    cluster.start(0, |seat| {
+        let config = Config { incarnation, ..seat.config(config) };
+        let mut node = Node::with_options(purging(config, Heap::LIMITS)).unwrap();
+        node.join("n0", ["n0", "n1"], seat.now).unwrap();
+        node
+    });
+}
+
+#[test]
+fn a_departed_node_that_restarts_with_a_lower_incarnation_rejoins_with_its_writes() {
+    for strategy in Strategy::ALL {
+        let mut cluster = cluster(2, 2, with(strategy), 1);
+        restart(&mut cluster, with(strategy), 1_000_000);
+        broadcast(&mut cluster, 0, 1);
+        cluster.fall_silent(60_000);
+        ask(&mut cluster, 0, json!({"type": "leave"}));
+        cluster.fall_silent(60_000);
+        assert_eq!(members(&cluster, 1), ["n1"], "{strategy:?}");
+
+        // The peer's first answer shows both the departure and the higher incarnation.
+        restart(&mut cluster, with(strategy), 1_000);
+        broadcast(&mut cluster, 0, 2);
+        cluster.run_for_ms(60_000);
+
+        for at in 0..2 {
+            assert_eq!(members(&cluster, at), ["n0", "n1"], "{strategy:?}");
+            assert_eq!(values(&cluster, at), 2, "{strategy:?}");
+        }
+    }
+}
+
 #[test]
 fn a_node_leaves_although_its_peer_knows_a_higher_incarnation_of_it() {
-    let restart = |cluster: &mut Sim, config: Config, incarnation| {
-        cluster.crash(0);
-        cluster.start(0, |seat| {
-            let config = Config { incarnation, ..seat.config(config) };
-            let mut node = Node::with_options(purging(config, Heap::LIMITS)).unwrap();
-            node.join("n0", ["n0", "n1"], seat.now).unwrap();
-            node
-        });
-    };
-
     for strategy in Strategy::ALL {
         let mut cluster = cluster(2, 2, with(strategy), 1);
         restart(&mut cluster, with(strategy), 1_000_000);
@@ -107,4 +131,22 @@ fn a_node_whose_announcement_is_lost_waits_for_the_end_of_the_partition() {
         assert_eq!(members(&cluster, 0), ["n0"], "{strategy:?}");
         assert_eq!(members(&cluster, 1), ["n1"], "{strategy:?}");
     }
+}
+
+#[test]
+fn a_leaving_node_rejects_writes_after_it_has_raised_its_incarnation() {
+    let mut cluster = cluster(2, 2, Config::default(), 1);
+    restart(&mut cluster, Config::default(), 1_000_000);
+    broadcast(&mut cluster, 0, 1);
+    cluster.fall_silent(60_000);
+
+    restart(&mut cluster, Config::default(), 1_000);
+    ask(&mut cluster, 0, json!({"type": "leave"}));
+    while cluster.node(0).member().unwrap().incarnation() == 1_000 {
+        cluster.step(u64::MAX).expect("the peer knows a higher incarnation");
+    }
+
+    // The write could miss the handover.
+    let reply = ask(&mut cluster, 0, json!({"type": "broadcast", "message": 2}));
+    assert_eq!(reply["type"], "error");
 }
