@@ -298,6 +298,10 @@ impl History {
             }
 
             if let Some(missing) = first_missing.get(&(term.family, term.term)) {
+                // The carrier can have missed a message, whose commands the former primary has then discarded.
+                if write.is_carried && write.outcome == Outcome::Unanswered {
+                    return Ok(Some(Limit::CarriedCommand));
+                }
                 return Err(format!("has command {id} without the earlier command {missing} of the same term"));
             }
             for (register, value) in assignments(id) {
@@ -369,4 +373,27 @@ fn a_read_may_have_a_part_of_the_carried_commands_only_while_the_rest_is_arrivin
 
     let without_rest = State { markers: [0, 2].into(), registers: [Some(0), None, Some(2), Some(2)] };
     assert!(history.check(&without_rest).is_err());
+}
+
+#[test]
+fn only_an_unanswered_command_that_was_carried_may_follow_a_missing_one() {
+    let now = Now { at: rumormill_core::Instant::ZERO, wall_us: Some(rumormill_sim::EPOCH_US) };
+    let options = super::setup::Setup { has_disks: false, ..super::setup::Setup::calm(1) }.core_options(0, 1, 1);
+    let new_member = || Member::<Heap>::join_with_options(options, "n1", ["n1"], now).unwrap();
+    let term = Some(LineId { family: 1, term: 1 });
+
+    // The final state has command 1, but not command 0.
+    let mut history = History::default();
+    let mut successor = new_member();
+    history.execute(0, term, false, &mut new_member(), now).unwrap();
+    history.execute(0, term, false, &mut successor, now).unwrap();
+    let end = history.read_state(&successor.keys(now));
+    history.writes[0].is_carried = true;
+    assert!(history.check(&end).is_err());
+
+    history.writes[1].is_carried = true;
+    assert_eq!(history.check(&end), Ok(Some(Limit::CarriedCommand)));
+
+    history.writes[1].outcome = Outcome::Acknowledged { before: 2 };
+    assert!(history.check(&end).is_err());
 }
