@@ -10,8 +10,6 @@
 //!   *generation* of its key. Boards and their gateways have no space for that: they continue the key, and delete its
 //!   offset together with it.
 
-use core::ops::Range;
-
 use super::Engine;
 use crate::causality::RowRefused;
 use crate::id::{Value, json_len};
@@ -220,35 +218,23 @@ impl<S: Product> Engine<S> {
     pub(crate) fn insert(&mut self, set: &str, element: &str, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let named = Named::Element { set, element };
         let key = self.own_key(&named, NO_GENERATION)?;
-
-        // The write ends the members' agreement, which may be the only proof of what they store.
-        let replaced_us = if self.uses_keyspace() { self.stamps_of_replaced_entries(named) } else { None };
         let accepted = self.change(&Change::Write { key: Value::Text(&key), value: Value::Int(1) }, now)?;
-        let Some(replaced_us) = replaced_us else { return Ok(accepted) };
+        if !self.uses_keyspace() {
+            return Ok(accepted);
+        }
 
-        // Without these removals, each restart would leave an entry behind.
-        let is_replaced =
-            |engine: &Self, at| engine.stamp_in_ended_epoch(at).is_some_and(|us| replaced_us.contains(&us));
+        // The entries of ended epochs are removed, or each restart would leave one behind. The newest of them has to
+        // stay, because the new entry cannot stand in for it: another addition supersedes the new entry and moves it
+        // behind the removals, so a peer can receive those alone, and keeps no entry if this node is then lost.
+        let ended = self.replica.store.map.named(named).filter_map(|at| self.stamp_in_ended_epoch(at));
+        let newest_us = ended.max().unwrap_or(0);
+        let is_replaced = |engine: &Self, at| engine.stamp_in_ended_epoch(at).is_some_and(|at_us| at_us < newest_us);
+
         match self.remove_stored(&named, now, is_replaced) {
             Ok(Some(last_removal)) => Ok(Some(last_removal)),
             // The element was added even if an old entry could not be removed.
             Ok(None) | Err(_) => Ok(accepted),
         }
-    }
-
-    /// The timestamps of the entries of ended epochs that an element no longer needs.
-    ///
-    /// A member can receive the removals before the entries that stay. It would then lose the element, and for good if
-    /// this node were lost. The present epoch's entry cannot prevent that, because the next addition supersedes it. So
-    /// the newest of the others stays, and until every member is known to have that one, the oldest too.
-    fn stamps_of_replaced_entries(&self, element: Named<'_>) -> Option<Range<u64>> {
-        let map = &self.replica.store.map;
-        let ended = || map.named(element).filter_map(|at| Some((self.stamp_in_ended_epoch(at)?, at)));
-        let (oldest_us, _) = ended().min()?;
-        let (newest_us, newest) = ended().max()?;
-
-        let keeps_oldest = !self.gossip.is_on_every_member(map.dot(newest)?, self.replica.sum().short());
-        Some(oldest_us + u64::from(keeps_oldest)..newest_us)
     }
 
     /// The timestamp of the entry in a slot, if its epoch has ended.

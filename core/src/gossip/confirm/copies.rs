@@ -1,6 +1,6 @@
 //! Support for writes that wait until they are replicated to other members.
 
-use crate::causality::{Dot, RowId, Rows};
+use crate::causality::{RowId, Rows};
 use crate::gossip::{Cause, Gossip, Reasons, Want};
 use crate::id::NodeIndex;
 use crate::storage::{HeapFlag, Storage};
@@ -49,13 +49,6 @@ impl<S: Storage> Gossip<S> {
     pub(crate) fn highest_reported(&self, row: RowId) -> u64 {
         let reported = |peer| self.shared.peers.vector(peer)?.get(row.at()).copied();
         self.shared.peers_by_rank().filter_map(reported).max().unwrap_or(0)
-    }
-
-    /// Whether all peers are known to have a dot that this node has. `sum` is this node's short digest. O(peers).
-    pub(crate) fn is_on_every_member(&self, dot: Dot, sum: u64) -> bool {
-        let agrees = |peer| self.is_for_digest(sum) && self.agreement().contains(peer);
-        let reported = |peer| self.shared.peers.vector(peer)?.get(dot.row.at()).copied();
-        self.shared.peers_by_rank().all(|peer| agrees(peer) || reported(peer) >= Some(dot.seq))
     }
 
     /// Records that the transport is still transmitting entries to `peer`. Does nothing if `peer` is not a member.

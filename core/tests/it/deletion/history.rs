@@ -249,6 +249,16 @@ impl Item {
         self.changes.iter().any(|change| change.version.kind == Kind::Deletion)
     }
 
+    /// How many keys the item takes at most, once all of its changes have arrived.
+    pub(super) fn keys(&self) -> usize {
+        let writers = || self.writes().map(|write| (write.origin.author, write.origin.epoch));
+        match (self.changes.last().unwrap().version.kind, self.data) {
+            (Kind::Deletion, _) => 0,
+            (Kind::Write, Data::Keys) => 1,
+            (Kind::Write, Data::Elements) => writers().collect::<BTreeSet<_>>().len(),
+        }
+    }
+
     pub(super) fn latest_author(&self) -> usize {
         self.changes.last().unwrap().origin.author
     }

@@ -5,6 +5,7 @@ use rumormill_core::{Operation, Receipt, Value};
 use super::{BUSY_INTERVAL_MS, BUSY_KEY, ELEMENT_STAMP_US, SET, World};
 use crate::deletion::history::{Item, Kind, Origin, Version};
 use crate::deletion::plan::{Data, Workload, pick};
+use crate::support::Protocol;
 
 impl World {
     pub(super) fn change_an_item(&mut self) {
@@ -17,6 +18,9 @@ impl World {
 
         let author = pick(&mut self.rng, &writers);
         let (number, kind) = self.draw_change(author);
+        if kind == Kind::Write && self.may_overfill_keyspace(author) {
+            return;
+        }
         let Some(receipt) = self.execute(author, number, kind) else { return };
 
         if number == self.items.len() {
@@ -28,6 +32,14 @@ impl World {
         self.record_change_while_forgotten(number);
         self.latest_change = Some((number, kind));
         self.observe(author);
+    }
+
+    /// The keyspace has no headroom, so members that fill their stores with different keys cannot agree. The free
+    /// quarter is for the keys whose deletion is lost.
+    fn may_overfill_keyspace(&self, author: usize) -> bool {
+        let capacity = self.plan.options(author).limits.unwrap().keys;
+        let keys: usize = self.items.iter().map(Item::keys).sum();
+        self.plan.protocol == Protocol::Keyspace && keys >= capacity * 3 / 4
     }
 
     /// Makes a change that belongs to no item.
