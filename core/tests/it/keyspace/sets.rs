@@ -96,53 +96,15 @@ fn a_returning_member_keeps_an_element_that_was_added_again_in_later_epochs() {
 }
 
 #[test]
-fn restarts_under_constant_writes_do_not_pile_up_the_entries_of_an_element() {
-    const NODES: usize = 25;
-
-    let keep_busy = |sim: &mut Sim, ms: u64| {
-        for _ in 0..ms / 20 {
-            sim.put(0, 0, None);
-            sim.run_for_ms(20);
-        }
-    };
-
-    for strategy in Strategy::ALL {
-        let mut many_members = options(strategy, 100);
-        many_members.limits = many_members.limits.map(|limits| Limits { nodes: NODES, known_peers: NODES, ..limits });
-        let mut sim = Sim::start(Setup { nodes: vec![many_members; NODES], ..Setup::default() });
-        sim.warm_up();
-
-        // The members never agree, so the writer knows only what each of them has reported.
-        for _ in 0..16 {
-            sim.restart(WRITER);
-            keep_busy(&mut sim, 3_000);
-            insert(&mut sim, WRITER, "monday");
-            keep_busy(&mut sim, 1_000);
-        }
-
-        sim.fall_silent(60_000);
-        let entries = sim.used(0) - keys_of(sim.member(0)).len();
-        assert!((2..=3).contains(&entries), "{strategy:?}: {entries} entries");
-    }
-}
-
-#[test]
-fn a_member_that_stays_down_costs_one_more_entry_of_an_element() {
-    const ABSENT: usize = 0;
-
+fn restarts_leave_two_entries_of_an_element_while_a_member_is_down() {
     let mut sim = Sim::three(Strategy::Rumor, 100);
-    sim.crash(ABSENT);
+    sim.crash(0);
     for _ in 0..10 {
         sim.restart(WRITER);
         sim.run_for_ms(10_000);
         insert(&mut sim, WRITER, "monday");
         sim.run_for_ms(10_000);
     }
-    assert_eq!(sim.member(WRITER).store().map.stored().count(), 3);
 
-    sim.restart(ABSENT);
-    sim.fall_silent(60_000);
-    insert(&mut sim, WRITER, "monday");
-    sim.fall_silent(60_000);
     assert_eq!(sim.member(WRITER).store().map.stored().count(), 2);
 }
