@@ -172,7 +172,7 @@ fn a_value_under_the_rank_of_an_unknown_view_does_not_count_as_delivered() {
     assert_command_is_valid(
         "-w g-set --node-count 3 --rate 10 --time-limit 10 --network precise --latency 400 --latency-dist exponential \
          --nemesis duplicate,kill,loss,partition --nemesis-interval 1 --loss-rate 0.3 --recovery 1200 --seed 494951858 \
-         -- --gossip-interval-ms 1000 --max-message-bytes 8000",
+         -- --strategy relay --gossip-interval-ms 1000 --max-message-bytes 8000",
     );
 }
 
