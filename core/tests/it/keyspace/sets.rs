@@ -108,3 +108,34 @@ fn restarts_leave_two_entries_of_an_element_while_a_member_is_down() {
 
     assert_eq!(sim.member(WRITER).store().map.stored().count(), 2);
 }
+
+#[test]
+fn restarts_under_constant_writes_do_not_pile_up_the_entries_of_an_element() {
+    const NODES: usize = 25;
+
+    let keep_busy = |sim: &mut Sim, ms: u64| {
+        for _ in 0..ms / 20 {
+            sim.put(0, 0, None);
+            sim.run_for_ms(20);
+        }
+    };
+
+    for strategy in Strategy::ALL {
+        let mut many_members = options(strategy, 100);
+        many_members.limits = many_members.limits.map(|limits| Limits { nodes: NODES, known_peers: NODES, ..limits });
+        let mut sim = Sim::start(Setup { nodes: vec![many_members; NODES], ..Setup::default() });
+        sim.warm_up();
+
+        // The writes keep the members from agreeing.
+        for _ in 0..16 {
+            sim.restart(WRITER);
+            keep_busy(&mut sim, 3_000);
+            insert(&mut sim, WRITER, "monday");
+            keep_busy(&mut sim, 1_000);
+        }
+
+        sim.fall_silent(60_000);
+        let entries = sim.used(0) - keys_of(sim.member(0)).len();
+        assert_eq!(entries, 2, "{strategy:?}");
+    }
+}
