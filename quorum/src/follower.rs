@@ -27,6 +27,8 @@ const SAMPLE_INTERVAL_US: u64 = 500_000;
 struct Source {
     name: Arc<str>,
     epoch: u64,
+    /// The term of its latest round.
+    term: u64,
     frontier: u64,
     /// The highest frontier that any member has reported.
     reported: u64,
@@ -130,6 +132,11 @@ impl Follower {
         (self.answer.stored.id > 0).then_some(self.term)
     }
 
+    /// Whether the latest round that this process has received for its replica is of `term`.
+    pub(crate) fn has_received_round_of(&self, term: u64) -> bool {
+        self.source.as_ref().is_some_and(|source| source.term == term)
+    }
+
     /// The changes that the latest primary had not got confirmed. This outlasts its term, for its successor's sake.
     pub(crate) fn unconfirmed(&self, member: &Member<Heap>, bytes_max: impl Fn() -> usize) -> Option<Unconfirmed> {
         let source = self.source.as_ref()?;
@@ -194,10 +201,9 @@ impl Follower {
 
     fn receive_round(&mut self, from: &Arc<str>, id: u64, round: Round, member: &Member<Heap>, now: Instant) {
         let Round { epoch, confirmed, .. } = round;
-        match &mut self.source {
-            Some(source) if source.name == *from && source.epoch == epoch => source.confirmed = confirmed,
-            _ => self.source = Some(Source { name: Arc::clone(from), epoch, frontier: 0, reported: 0, confirmed }),
-        }
+        let known = self.source.take().filter(|source| source.name == *from && source.epoch == epoch);
+        let (frontier, reported) = known.map_or((0, 0), |source| (source.frontier, source.reported));
+        self.source = Some(Source { name: Arc::clone(from), epoch, term: self.term, frontier, reported, confirmed });
         self.voted = None;
         self.measure_lag(id, &round, member);
 

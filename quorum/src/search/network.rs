@@ -67,6 +67,8 @@ pub(super) enum Cut {
     Nothing,
     /// As when a long transfer delays the data, and not the short messages.
     Gossip,
+    /// As when gossip overtakes the first round on a new connection.
+    Quorum,
     Everything,
 }
 
@@ -145,6 +147,7 @@ impl Network {
         let is_dropped = match self.cuts[packet.from][packet.to] {
             Cut::Nothing => false,
             Cut::Gossip => matches!(packet.payload, Payload::Gossip { .. }),
+            Cut::Quorum => matches!(packet.payload, Payload::Quorum(_)),
             Cut::Everything => true,
         };
         (!is_dropped).then_some(packet)

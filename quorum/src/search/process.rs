@@ -253,7 +253,7 @@ impl Process {
     fn handle_gossip(&mut self, from: Seat, bytes: &[u8], tail: Tail, outside: &mut Outside) {
         let now = self.now(outside);
         let had_line = self.voter.lineage.line().is_some();
-        let gossip = self.voter.screen_gossip(&NAMES[from].into(), bytes, self.node.member().unwrap(), now.at);
+        let gossip = self.voter.screen_gossip(&NAMES[from].into(), bytes, self.node.member_mut().unwrap(), now.at);
         self.has_started_in_line |= !had_line && self.voter.lineage.line().is_some();
         let Some(gossip) = gossip else { return };
         outside.heed(self.seat, Assertions::check_merge(subject!(self, now), from, bytes, self.directory.as_ref()));
@@ -275,7 +275,8 @@ impl Process {
         }
 
         match tail {
-            // Until its first round from that leader, a member accepts a part of a message that follows a gap.
+            // Before its first round from that leader, a member without a line accepts a part that follows a gap. A
+            // newcomer receives the row only up to its membership entry.
             Tail::Own { epoch, latest, .. } if known != Some((NAMES[from], epoch)) => {
                 self.note_split(&[((from, epoch), latest)].into(), outside);
             }

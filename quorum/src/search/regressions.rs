@@ -1,8 +1,10 @@
 //! Faults that the search finds only once in thousands of runs.
 
+use rumormill_core::ServiceApi as _;
 use rumormill_sim::Condition;
 
 use super::dice::Dice;
+use super::history::has_marker;
 use super::network::Cut;
 use super::outside::Milestone;
 use super::process::Process;
@@ -44,6 +46,36 @@ fn a_member_repairs_the_holes_from_a_former_primary_before_it_confirms_a_round()
 
     assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
     assert!(has_failed_over);
+}
+
+#[test]
+fn a_restarted_member_accepts_no_command_behind_a_gap_before_its_first_round() {
+    let mut world = World::new(Setup::calm(3), Dice::new(1));
+    world.settle();
+    let primary = world.primaries()[0];
+    let restarted = (primary + 1) % 3;
+    let has_command = |world: &World, id| {
+        let process = world.process(restarted).unwrap();
+        has_marker(&process.member().keys(process.now(&world.outside)), id)
+    };
+
+    // The new process exchanges gossip with the primary, but receives no round.
+    world.isolate(&[restarted], Cut::Everything);
+    world.cut(&[restarted], &[primary], Cut::Quorum);
+    world.crash(restarted);
+    world.start(restarted);
+    world.run(500 * MS);
+
+    // The message with the first command is lost, and the one with the second arrives.
+    let first = world.outside.history.writes.len();
+    world.cut(&[restarted], &[primary], Cut::Everything);
+    world.act(primary, Process::run_command);
+    world.run(100 * MS);
+    world.cut(&[restarted], &[primary], Cut::Quorum);
+    world.act(primary, Process::run_command);
+    assert!(world.run_until(5 * SECOND, |world| has_command(world, first + 1)));
+
+    assert!(has_command(&world, first));
 }
 
 #[test]

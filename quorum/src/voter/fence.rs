@@ -40,7 +40,7 @@ impl<R> Voter<R> {
         &mut self,
         peer: &Arc<str>,
         message: &'m [u8],
-        member: &Member<Heap>,
+        member: &mut Member<Heap>,
         now: Instant,
     ) -> Option<&'m [u8]> {
         let (stamp, gossip) = Stamp::split(message);
@@ -62,7 +62,11 @@ impl<R> Voter<R> {
         match self.lineage.screen(peer, stamp) {
             // After a crash, the log would otherwise have the data of one line, and the record would name another.
             Verdict::Merge if self.is_changing_line() && Rule::Fence.is_on() => {}
-            Verdict::Merge => return Some(gossip),
+            Verdict::Merge => {
+                // The line or the replica can be newer than the last call of `advance`.
+                self.apply_window_rule(member);
+                return Some(gossip);
+            }
             Verdict::Earlier => self.answer_outdated(peer, member, now),
             // Gossip cannot ask for the seal, because the core does not answer what it has not received.
             Verdict::Later => self.send(Arc::clone(peer), Body::WantSeal),

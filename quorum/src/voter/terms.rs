@@ -47,8 +47,16 @@ impl<R> Voter<R> {
             leader.update_window(member);
         }
         member.keep_relay_role(self.role.leader().is_some());
-        // Rule *Window*: gossip keeps the unconfirmed changes together.
+        self.apply_window_rule(member);
+    }
+
+    /// Rule *Window*: gossip keeps the unconfirmed changes together, and the core accepts them only in order.
+    pub(super) fn apply_window_rule(&self, member: &mut Member<Heap>) {
         member.set_unconfirmed(self.unconfirmed(member).filter(|_| Rule::Window.is_on()));
+
+        // Only a round names the row in which the commands of a line are.
+        let is_row_unknown = self.lineage.term().is_some_and(|term| !self.follower.has_received_round_of(term));
+        member.order_all_rows(is_row_unknown && !self.replica.is_full && Rule::Window.is_on());
     }
 
     /// The changes of this node or of the latest primary that have to travel together.

@@ -128,6 +128,8 @@ pub(crate) struct KeyspaceState<S: Storage> {
     wall_clocks: WallClocks<S>,
     transactions: Transactions<S>,
     unconfirmed: Option<Unconfirmed>,
+    /// See [`ServiceApi::order_all_rows`](crate::ServiceApi::order_all_rows).
+    orders_all_rows: bool,
     /// See [`ServiceApi::written_bytes`](crate::ServiceApi::written_bytes).
     written_bytes: usize,
     /// See [`ServiceApi::skip_staging`](crate::ServiceApi::skip_staging).
@@ -162,6 +164,7 @@ impl<S: Storage> KeyspaceState<S> {
             wall_clocks: WallClocks::new(tables),
             transactions: Transactions::new(),
             unconfirmed: None,
+            orders_all_rows: false,
             written_bytes: 0,
             #[cfg(feature = "alloc")]
             may_skip_staging: false,

@@ -41,6 +41,12 @@ impl<S: Product> Engine<S> {
         }
     }
 
+    pub(in crate::keyspace) fn order_all_rows(&mut self, is_on: bool) {
+        if let Some(state) = self.keyspace.as_deref_mut() {
+            state.orders_all_rows = is_on;
+        }
+    }
+
     #[inline(always)]
     pub(in crate::keyspace) fn unconfirmed_in(&self, row: RowId) -> Option<&Unconfirmed> {
         let unconfirmed = self.keyspace.as_deref()?.unconfirmed.as_ref()?;
@@ -53,11 +59,12 @@ impl<S: Product> Engine<S> {
         self.keyspace.as_deref().and_then(|state| state.unconfirmed?.bytes).is_some()
     }
 
-    /// Whether a change is in the primary's row, and this node is missing an earlier one.
+    /// Whether a change may be in the primary's row, and this node is missing an earlier one.
     #[inline(always)]
     pub(crate) fn violates_keyspace_order(&self, dot: Dot) -> bool {
-        self.unconfirmed_in(dot.row).is_some_and(|unconfirmed| unconfirmed.node != self.me())
-            && dot.seq > self.replica.causality.rows.get(dot.row).frontier + 1
+        let is_ordered = self.keyspace.as_deref().is_some_and(|state| state.orders_all_rows)
+            || self.unconfirmed_in(dot.row).is_some_and(|unconfirmed| unconfirmed.node != self.me());
+        is_ordered && dot.seq > self.replica.causality.rows.get(dot.row).frontier + 1
     }
 
     /// Counts a local write whose key and value have `bytes` bytes.

@@ -213,6 +213,10 @@ pub trait ServiceApi<S: Application> {
     /// Sets the changes that are sent in one message, and accepted only in order.
     fn set_unconfirmed(&mut self, unconfirmed: Option<Unconfirmed>);
 
+    /// While this is on, the keys of every row are accepted only in order, because any of them may be [`Unconfirmed`].
+    /// It must not stay on: keys from a converted log can lie behind a gap that never closes.
+    fn order_all_rows(&mut self, is_on: bool);
+
     /// A wrapping count of the bytes that local writes take in the log. It advances while there are [`Unconfirmed`]
     /// changes.
     #[must_use]
@@ -455,6 +459,10 @@ impl<S: Application> ServiceApi<S> for Member<S> {
 
     fn set_unconfirmed(&mut self, unconfirmed: Option<Unconfirmed>) {
         self.engine.set_unconfirmed(unconfirmed);
+    }
+
+    fn order_all_rows(&mut self, is_on: bool) {
+        self.engine.order_all_rows(is_on);
     }
 
     fn written_bytes(&self) -> usize {
