@@ -223,13 +223,12 @@ impl<S: Product> Engine<S> {
             return Ok(accepted);
         }
 
-        // The entries of ended epochs are removed, or each restart would leave one behind. One of them has to stay,
-        // because the new entry cannot stand in for it: another addition supersedes the new entry and moves it behind
-        // the removals, so a peer can receive those alone, and keeps no entry if this node is then lost. That one is
-        // the oldest, because a member that is behind may not have the later ones yet.
+        // The entries of ended epochs are removed, or each restart would leave one behind. The newest of them has to
+        // stay, because the new entry cannot stand in for it: another addition supersedes the new entry and moves it
+        // behind the removals, so a peer can receive those alone, and keeps no entry if this node is then lost.
         let ended = self.replica.store.map.named(named).filter_map(|at| self.stamp_in_ended_epoch(at));
-        let oldest_us = ended.min().unwrap_or(0);
-        let is_replaced = |engine: &Self, at| engine.stamp_in_ended_epoch(at).is_some_and(|at_us| at_us > oldest_us);
+        let newest_us = ended.max().unwrap_or(0);
+        let is_replaced = |engine: &Self, at| engine.stamp_in_ended_epoch(at).is_some_and(|at_us| at_us < newest_us);
 
         match self.remove_stored(&named, now, is_replaced) {
             Ok(Some(last_removal)) => Ok(Some(last_removal)),

@@ -121,7 +121,7 @@ fn restarts_with_a_disk_add_no_counter_parts_and_no_set_entries() {
         }
 
         assert_eq!(totals(&sim), [Some(10); 3]);
-        assert_eq!(sim.used(0), 1 + 2, "one part of the counter, and the element's first and last entry");
+        assert_eq!(sim.used(0), 1 + 2, "one part of the counter, and the element of the last two epochs");
         assert!(sim.member(0).set_contains("days", "monday"));
     }
 }

@@ -62,36 +62,46 @@ fn a_node_that_waits_for_a_higher_incarnation_keeps_its_additions() {
 }
 
 #[test]
-fn a_returning_member_keeps_an_element_that_was_added_again_in_later_epochs() {
-    const ABSENT: usize = 0;
+fn a_removal_spares_an_addition_that_it_has_not_seen_although_a_later_one_is_lost() {
+    const REMOVER: usize = 0;
+    const PEER: usize = 1;
     const BACKLOG: i64 = 1_000;
 
     for strategy in Strategy::ALL {
-        let mut small_messages = options(strategy, 3 * BACKLOG as usize);
+        let mut small_messages = options(strategy, 2 * BACKLOG as usize);
         small_messages.config.max_message_bytes = 2_048;
         let mut sim = Sim::start(Setup { nodes: vec![small_messages; 3], ..Setup::default() });
         sim.warm_up();
         insert(&mut sim, WRITER, "monday");
         sim.fall_silent(60_000);
 
-        // In both epochs, the backlog precedes the entry that stays. A removal by the first addition would overtake it.
-        sim.partition(&[ABSENT]);
-        for keys in [0..BACKLOG, BACKLOG..2 * BACKLOG] {
-            sim.restart(WRITER);
-            sim.run_for_ms(5_000);
-            insert(&mut sim, WRITER, "monday");
-            for key in keys {
-                sim.put(WRITER, key, None);
-            }
-            insert(&mut sim, WRITER, "monday");
-            sim.run_for_ms(5_000);
+        // The peer receives an addition that the remover has not seen.
+        sim.partition(&[REMOVER]);
+        sim.execute(REMOVER, Operation::SetRemove { set: "days", element: "monday" }).unwrap();
+        sim.restart(WRITER);
+        sim.run_for_ms(5_000);
+        insert(&mut sim, WRITER, "monday");
+        sim.run_for_ms(5_000);
+
+        // Of the next epoch, it receives the removal of an old entry, but not the entry behind the backlog.
+        sim.restart(WRITER);
+        sim.run_for_ms(5_000);
+        sim.partition(&[WRITER]);
+        insert(&mut sim, WRITER, "monday");
+        for key in 0..BACKLOG {
+            sim.put(WRITER, key, None);
         }
+        insert(&mut sim, WRITER, "monday");
+        sim.heal();
+        sim.partition(&[REMOVER]);
+        while sim.member(PEER).store().map.tombstones() == 0 {
+            sim.step(u64::MAX).expect("the writer has a backlog");
+        }
+        sim.crash(WRITER);
 
         sim.heal();
-        while keys_of(sim.member(ABSENT)).len() < 2 * BACKLOG as usize {
-            sim.step(u64::MAX).expect("the peers have a backlog");
-            assert!(sim.member(ABSENT).set_contains("days", "monday"), "{strategy:?}");
-        }
+        sim.run_for_ms(60_000);
+        assert!([REMOVER, PEER].iter().all(|at| sim.member(*at).set_contains("days", "monday")), "{strategy:?}");
     }
 }
 

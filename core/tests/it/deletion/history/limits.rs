@@ -31,6 +31,7 @@ pub(in crate::deletion) enum Limit {
     NewerWriteLost,
     TiedWrites,
     NewerWriteOnItsWay,
+    LaterEntriesOnTheirWay,
 }
 
 /// How long a wrong result lasts.
@@ -43,7 +44,7 @@ pub(in crate::deletion) enum Span {
 }
 
 impl Limit {
-    pub(in crate::deletion) const ALL: [Self; 16] = [
+    pub(in crate::deletion) const ALL: [Self; 17] = [
         Self::LateMessageOfDeadProcess,
         Self::LateMessageOfLivePeer,
         Self::UnsavedDeletion,
@@ -60,12 +61,13 @@ impl Limit {
         Self::NewerWriteLost,
         Self::TiedWrites,
         Self::NewerWriteOnItsWay,
+        Self::LaterEntriesOnTheirWay,
     ];
 
     /// The longest that the manual allows.
     pub(super) fn span(self) -> Span {
         match self {
-            Self::PurgeBehindGap | Self::NewerWriteOnItsWay => Span::Brief,
+            Self::PurgeBehindGap | Self::NewerWriteOnItsWay | Self::LaterEntriesOnTheirWay => Span::Brief,
             Self::LateMessageOfLivePeer | Self::UnsavedDeletion | Self::StaleFormerMember | Self::MissedEviction => {
                 Span::UntilPause
             }
@@ -87,6 +89,8 @@ impl Limit {
             Self::SlowWriteAfterPurge | Self::NewerWriteOnItsWay => true,
             // The plain map's watermark stops such a write.
             Self::UnknownWriteAfterPurge => protocol == Protocol::Keyspace,
+            // The plain map has one entry per node, which no addition removes.
+            Self::LaterEntriesOnTheirWay => protocol == Protocol::Keyspace,
             _ => protocol == Protocol::PlainMap,
         }
     }
@@ -341,9 +345,27 @@ impl Item {
         limits
     }
 
-    /// The limits by which `value` can be missing although nobody has deleted it. In each of them, a node has a skip
-    /// for the value, and takes it for deleted because it lies at or below the watermark.
+    /// Whether `value` is an entry of an element that an addition may have removed. That takes two other epochs, because
+    /// an addition keeps the newest of the old entries.
+    fn is_replaced_entry(&self, value: Version) -> bool {
+        let epoch_of = |write: &Change| (write.origin.author, write.origin.epoch);
+        let has_two_later_epochs = |write: &Change| {
+            let later: BTreeSet<_> = self.successors(write).map(epoch_of).filter(|it| *it != epoch_of(write)).collect();
+            later.len() >= 2
+        };
+        self.data == Data::Elements && self.writes().filter(|write| write.version == value).any(has_two_later_epochs)
+    }
+
+    /// The limits by which `value` can be missing although nobody has deleted it.
     pub(super) fn causes_of_loss(&self, value: Version, circumstances: Circumstances) -> BTreeSet<Limit> {
+        let mut limits = self.causes_of_loss_after_skip(value, circumstances);
+        limits.extend(self.is_replaced_entry(value).then_some(Limit::LaterEntriesOnTheirWay));
+        limits.retain(|limit| limit.exists_in(circumstances.protocol));
+        limits
+    }
+
+    /// A node has a skip for `value`, and takes it for deleted because it lies at or below the watermark.
+    fn causes_of_loss_after_skip(&self, value: Version, circumstances: Circumstances) -> BTreeSet<Limit> {
         if !circumstances.has_purged(value) {
             return BTreeSet::new();
         }
@@ -357,6 +379,6 @@ impl Item {
             (self.data == Data::Keys && writes().count() > 1).then_some(Limit::TiedWrites),
             self.is_overwritten(value).then_some(Limit::NewerWriteOnItsWay),
         ];
-        limits.into_iter().flatten().filter(|limit| limit.exists_in(circumstances.protocol)).collect()
+        limits.into_iter().flatten().collect()
     }
 }

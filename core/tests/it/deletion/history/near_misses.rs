@@ -400,6 +400,28 @@ fn only_an_overwritten_value_may_be_missing_briefly() {
 }
 
 #[test]
+fn an_element_may_be_missing_briefly_only_after_additions_in_two_other_epochs() {
+    let vanishes_after = |data, authors: [usize; 2], protocol| {
+        let mut story = Story::written(data);
+        story.circumstances = Circumstances { protocol, watermark_us: 0 };
+        story.change(authors[0], Kind::Write, NEWER);
+        story.change(authors[1], Kind::Write, NEWER + 1);
+        assert_eq!(story.read(process(READER), None), Reading::Backwards);
+        story
+    };
+    let two_others = [THIRD, THIRD + 1];
+
+    let story = vanishes_after(Data::Elements, two_others, Protocol::Keyspace);
+    assert_eq!(story.excuse(Span::Brief), Some(Limit::LaterEntriesOnTheirWay));
+    assert_eq!(story.excuse(Span::Permanent), None);
+    for authors in [[THIRD, THIRD], [WRITER, THIRD]] {
+        assert_eq!(vanishes_after(Data::Elements, authors, Protocol::Keyspace).excuse(Span::Brief), None);
+    }
+    assert_eq!(vanishes_after(Data::Keys, two_others, Protocol::Keyspace).excuse(Span::Brief), None);
+    assert_eq!(vanishes_after(Data::Elements, two_others, Protocol::PlainMap).excuse(Span::Brief), None);
+}
+
+#[test]
 fn a_missing_element_that_was_added_again_counts_as_deleted_only_if_the_deletion_has_arrived() {
     let may_return = |deletion_mark| {
         let mut story = Story::written(Data::Elements);
