@@ -16,22 +16,21 @@ use super::observe::{Change, Observed};
 const CHANGES_MAX: usize = 1 << 20;
 const RECENT_CHANGES: usize = 512;
 
-#[derive(Debug)]
-struct KnownChange {
-    content: u64,
-    stamp_us: Option<u64>,
-}
+/// The node, epoch and sequence number of a change.
+type Dot = (usize, u64, u64);
 
 #[derive(Debug)]
 pub(super) struct Numbers {
     /// The process that first used each incarnation of a node.
     incarnations: HashMap<(usize, u64), usize>,
-    /// Changes by node, epoch and sequence number.
-    changes: BTreeMap<(usize, u64, u64), KnownChange>,
+    /// The content of each change.
+    changes: BTreeMap<Dot, u64>,
     /// Some of these changes, indexed by their content. Each is sent many times, and the lookup above is slow.
     recent: Vec<Option<Change>>,
     /// The timestamps of all changes.
     stamps: HashSet<u64>,
+    /// Each timestamp under the first change that has shown it, which leaves out repeated deletions.
+    first_stamps: BTreeMap<Dot, u64>,
     pub(super) stamps_may_decrease: bool,
 }
 
@@ -51,6 +50,7 @@ impl Numbers {
             incarnations: HashMap::new(),
             changes: BTreeMap::new(),
             stamps: HashSet::new(),
+            first_stamps: BTreeMap::new(),
         }
     }
 
@@ -79,11 +79,12 @@ impl Numbers {
         self.incarnations.retain(|(other, _), _| *other != node);
         self.recent.fill(None);
         self.changes.retain(|(other, _, _), _| *other != node);
+        self.first_stamps.retain(|(other, _, _), _| *other != node);
     }
 
     /// Checks one change. A change may be sent repeatedly, but always with the same content.
     fn check_change(&mut self, change: &Change) -> Option<String> {
-        let Change { node, epoch, seq, content, stamp_us } = *change;
+        let Change { node, epoch, seq, content, .. } = *change;
         let recent = &mut self.recent[content as usize % RECENT_CHANGES];
         if matches!(recent, Some(recent) if recent == change) {
             return None;
@@ -91,7 +92,7 @@ impl Numbers {
 
         let at = (node, epoch, seq);
         if let Some(known) = self.changes.get(&at) {
-            let is_other = known.content != content;
+            let is_other = *known != content;
             return is_other.then(|| format!("change {seq} of n{node}@{epoch} previously had different content"));
         }
         if self.changes.len() >= CHANGES_MAX {
@@ -99,7 +100,7 @@ impl Numbers {
         }
 
         *recent = Some(*change);
-        self.changes.insert(at, KnownChange { content, stamp_us });
+        self.changes.insert(at, content);
         if self.stamps_may_decrease {
             return None;
         }
@@ -115,14 +116,12 @@ impl Numbers {
             return None;
         }
 
-        let stamp = |(&(_, _, seq), known): (&(usize, u64, u64), &KnownChange)| Some((seq, known.stamp_us?));
-        let earlier = self.changes.range((node, epoch, 0)..(node, epoch, seq)).next_back().and_then(stamp);
-        let later = self.changes.range((node, epoch, seq + 1)..=(node, epoch, u64::MAX)).next().and_then(stamp);
+        self.first_stamps.insert((node, epoch, seq), stamp_us);
 
-        // The writes of a transaction share one timestamp.
-        let is_behind =
-            |(other, other_us): &(u64, u64)| *other_us != stamp_us && (*other < seq) != (*other_us < stamp_us);
-        let (other, other_us) = earlier.into_iter().chain(later).find(is_behind)?;
+        let earlier = self.first_stamps.range((node, epoch, 0)..(node, epoch, seq)).next_back();
+        let later = self.first_stamps.range((node, epoch, seq + 1)..=(node, epoch, u64::MAX)).next();
+        let is_out_of_order = |((_, _, other), other_us): &(&Dot, &u64)| (*other < seq) != (**other_us < stamp_us);
+        let ((_, _, other), other_us) = earlier.into_iter().chain(later).find(is_out_of_order)?;
         Some(format!("change {seq} of n{node}@{epoch} has timestamp {stamp_us}, and change {other} has {other_us}"))
     }
 }
@@ -163,6 +162,15 @@ mod tests {
             assert_eq!(numbers.check_message(1, 0, &Observed { changes: vec![change], ..Observed::default() }), []);
         }
         assert_eq!(numbers.check_message(1, 0, &change(3, 3, Some(19))).len(), 1);
+    }
+
+    #[test]
+    fn a_change_is_not_compared_with_a_repeated_deletion_that_has_overtaken_it() {
+        let mut numbers = Numbers::new(false);
+        for (seq, stamp_us) in [(1, 20), (4, 20), (5, 50), (2, 30)] {
+            assert_eq!(numbers.check_message(1, 0, &change(seq, seq, Some(stamp_us))), []);
+        }
+        assert_eq!(numbers.check_message(1, 0, &change(3, 3, Some(51))).len(), 1);
     }
 
     #[test]
