@@ -67,6 +67,10 @@ fn a_removal_spares_an_addition_that_it_has_not_seen_although_a_later_one_is_los
     const PEER: usize = 1;
     const BACKLOG: i64 = 1_000;
 
+    let await_entries = |sim: &mut Sim, at, count| {
+        sim.run_until_true(60_000, "the entries arrive", |sim| sim.used(at) == count);
+    };
+
     for strategy in Strategy::ALL {
         let mut small_messages = options(strategy, 2 * BACKLOG as usize);
         small_messages.config.max_message_bytes = 2_048;
@@ -79,19 +83,20 @@ fn a_removal_spares_an_addition_that_it_has_not_seen_although_a_later_one_is_los
         sim.partition(&[REMOVER]);
         sim.execute(REMOVER, Operation::SetRemove { set: "days", element: "monday" }).unwrap();
         sim.restart(WRITER);
-        sim.run_for_ms(5_000);
+        await_entries(&mut sim, WRITER, 1);
         insert(&mut sim, WRITER, "monday");
-        sim.run_for_ms(5_000);
+        await_entries(&mut sim, PEER, 2);
 
         // Of the next epoch, it receives the removal of an old entry, but not the entry behind the backlog.
         sim.restart(WRITER);
-        sim.run_for_ms(5_000);
+        await_entries(&mut sim, WRITER, 2);
         sim.partition(&[WRITER]);
         insert(&mut sim, WRITER, "monday");
         for key in 0..BACKLOG {
             sim.put(WRITER, key, None);
         }
         insert(&mut sim, WRITER, "monday");
+        sim.run_for_ms(5_000);
         sim.heal();
         sim.partition(&[REMOVER]);
         while sim.member(PEER).store().map.tombstones() == 0 {
