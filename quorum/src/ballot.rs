@@ -111,6 +111,10 @@ impl Voters {
         self.new.keys().chain(self.old.keys().filter(|name| !self.new.contains_key(*name)))
     }
 
+    pub(crate) fn storage_of(&self, name: &str) -> Option<u64> {
+        self.new.get(name).or(self.old.get(name)).copied()
+    }
+
     pub fn includes(&self, name: &str, storage: u64) -> bool {
         [&self.old, &self.new].iter().all(|set| set.get(name) == Some(&storage))
     }

@@ -8,7 +8,7 @@ use super::history::has_marker;
 use super::network::Cut;
 use super::outside::Milestone;
 use super::process::Process;
-use super::setup::{MS, SECOND, Seat, Setup};
+use super::setup::{MS, NAMES, SECOND, Seat, Setup};
 use super::world::World;
 use crate::voter::Role;
 
@@ -170,6 +170,30 @@ fn a_node_takes_over_again_only_when_its_earlier_commands_are_durable() {
     assert_eq!(successor, Some(primary));
     let member = world.process(primary).unwrap().member();
     assert_eq!(member.replica().own_seq(), member.latest_change());
+}
+
+#[test]
+fn a_removal_dissolves_no_voters_that_the_removed_name_has_joined_since() {
+    let mut world = World::new(Setup::calm(3), Dice::new(1));
+    world.settle();
+    let primary = world.primaries()[0];
+    let (operator, removed) = ((primary + 1) % 3, (primary + 2) % 3);
+    let voters_at = |world: &World, seat| world.process(seat).unwrap().voter.record.voters.clone();
+
+    world.remove(removed, operator);
+    assert!(world.run_until(SECOND, |world| voters_at(world, operator).names().count() == 2));
+
+    // The operator's node is leaving. It still receives ballots, but does not learn of the new member.
+    world.request_leave(operator);
+    assert!(world.run_until(SECOND, |world| !voters_at(world, primary).names().any(|name| **name == *NAMES[operator])));
+    world.isolate(&[operator], Cut::Gossip);
+    world.start(removed);
+    let is_voter = |world: &World| voters_at(world, operator).names().any(|name| **name == *NAMES[removed]);
+    let has_become_voter = world.run_until(3 * SECOND, is_voter);
+    world.finish();
+
+    assert!(world.outside.violation.is_none(), "{:?}", world.outside.violation);
+    assert!(has_become_voter);
 }
 
 #[test]

@@ -39,6 +39,7 @@ pub enum Advice {
 #[derive(Debug)]
 struct Removal {
     name: Arc<str>,
+    storage: u64,
     at: Instant,
 }
 
@@ -70,8 +71,8 @@ impl Electorate {
 impl<R> Voter<R> {
     /// Call it when an operator removes a member at this node.
     pub fn note_removal(&mut self, name: &str, now: Instant) {
-        if self.record.voters.names().any(|voter| **voter == *name) {
-            self.elector.electorate.latest_removal = Some(Removal { name: name.into(), at: now });
+        if let Some(storage) = self.record.voters.storage_of(name) {
+            self.elector.electorate.latest_removal = Some(Removal { name: name.into(), storage, at: now });
         }
     }
 
@@ -97,9 +98,10 @@ impl<R> Voter<R> {
 
         let storage_of =
             |name: &str| if name == &**me { Some(self.saver.storage) } else { ballots.get(name)?.storage() };
-        let has_removed_voter = self.elector.electorate.latest_removal.as_ref().is_some_and(|Removal { name, at }| {
-            now.since(*at) < REMOVAL_TIMEOUT && !members.contains(name) && voters.names().any(|voter| voter == name)
-        });
+        // A removal ends with its voter. The name can become a voter again before this node learns that it is a member.
+        let removal = &mut self.elector.electorate.latest_removal;
+        removal.take_if(|it| now.since(it.at) >= REMOVAL_TIMEOUT || voters.storage_of(&it.name) != Some(it.storage));
+        let has_removed_voter = removal.as_ref().is_some_and(|removal| !members.contains(&removal.name));
         let is_quorum_lost = has_removed_voter && !voters.has_quorum(|name| members.contains(name), storage_of);
 
         // Each of two voters stores every acknowledged write, and the one that has left has no quorum without this one.
