@@ -153,7 +153,11 @@ fn check_round_trip<'a>(kind: Kind, received: &Received<'a, impl Lists<'a>>) {
     let line = write::<Json, _>(kind, received);
     let mut message = Message::new();
     message.decode(line.trim_ascii_end()).expect("an encoded line decodes");
-    let Inbound::Ours(line) = Inbound::decode(kind, &message) else { panic!("the line should have an incarnation") };
+    let Inbound::Ours(mut line) = Inbound::decode(kind, &message) else {
+        panic!("the line should have an incarnation")
+    };
+    // This flag is for listeners that overhear a message, so only the compact form has it.
+    line.header.has_notes = received.header.has_notes;
     assert_eq!(contents(&line), before);
 }
 
