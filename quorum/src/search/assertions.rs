@@ -461,6 +461,11 @@ impl Assertions {
         Ok(())
     }
 
+    /// Call it when a test removes a quorum of the voters. The random faults never do that.
+    pub(super) fn note_removed_quorum(&mut self) {
+        self.may_dissolve = true;
+    }
+
     /// Call it when a leave is approved. `has_run` returns whether a node has run at any time since the request.
     pub(super) fn check_leave(&mut self, subject: Subject<'_>, has_run: impl Fn(Seat) -> bool) -> Checked {
         let voters = &subject.voter.record.voters;

@@ -197,6 +197,35 @@ fn a_removal_dissolves_no_voters_that_the_removed_name_has_joined_since() {
 }
 
 #[test]
+fn a_removal_also_dissolves_the_later_voters_that_its_node_had_missed() {
+    let mut world = World::new(Setup::calm(5), Dice::new(1));
+    world.settle();
+    let operator = world.primaries()[0];
+    let [survivor, lost @ ..] = [1, 2, 3, 4].map(|step| (operator + step) % 5);
+    let voters_at = |world: &World, seat| world.process(seat).unwrap().voter.record.voters.clone();
+
+    // The others issue the same voters in a later term.
+    world.crash(operator);
+    assert!(world.run_until(20 * SECOND, |world| world.primaries().len() == 1));
+    world.run(SECOND);
+    let later = voters_at(&world, survivor);
+    for seat in lost.into_iter().chain([survivor]) {
+        world.crash(seat);
+    }
+
+    world.start(operator);
+    for seat in lost {
+        world.remove(seat, operator);
+    }
+    world.outside.assertions.note_removed_quorum();
+    assert!(world.run_until(SECOND, |world| !voters_at(world, operator).are_founded()));
+    assert!(voters_at(&world, operator) < later);
+    world.start(survivor);
+
+    assert!(world.run_until(20 * SECOND, |world| world.primaries().len() == 1), "{:?}", world.outside.violation);
+}
+
+#[test]
 fn a_wiped_member_rejoins_although_the_data_exceeds_a_burst() {
     // In about a third of the runs, the relay reaches the entry of that member by itself.
     for seed in 0..4 {

@@ -98,10 +98,12 @@ impl<R> Voter<R> {
 
         let storage_of =
             |name: &str| if name == &**me { Some(self.saver.storage) } else { ballots.get(name)?.storage() };
-        // A removal ends with its voter. The name can become a voter again before this node learns that it is a member.
+        // A removal ends with its voter, whose name can become a voter again before this node learns that it is a
+        // member. It outlasts a dissolution, because a peer may have the same voters with a higher rank.
+        let is_in_voters = |removal: &Removal| voters.storage_of(&removal.name) == Some(removal.storage);
         let removal = &mut self.elector.electorate.latest_removal;
-        removal.take_if(|it| now.since(it.at) >= REMOVAL_TIMEOUT || voters.storage_of(&it.name) != Some(it.storage));
-        let has_removed_voter = removal.as_ref().is_some_and(|removal| !members.contains(&removal.name));
+        removal.take_if(|it| now.since(it.at) >= REMOVAL_TIMEOUT || (voters.are_founded() && !is_in_voters(it)));
+        let has_removed_voter = removal.as_ref().is_some_and(|it| is_in_voters(it) && !members.contains(&it.name));
         let is_quorum_lost = has_removed_voter && !voters.has_quorum(|name| members.contains(name), storage_of);
 
         // Each of two voters stores every acknowledged write, and the one that has left has no quorum without this one.
