@@ -79,6 +79,34 @@ fn a_restarted_member_accepts_no_command_behind_a_gap_before_its_first_round() {
 }
 
 #[test]
+fn a_member_without_a_round_accepts_a_write_behind_a_gap_that_never_closes() {
+    let mut world = World::new(Setup::calm(3), Dice::new(1));
+    world.settle();
+    let primary = world.primaries()[0];
+    let writer = (primary + 1) % 3;
+    let has_write = |world: &World, seat, id| {
+        let process = world.process(seat).unwrap();
+        has_marker(&process.member().keys(process.now(&world.outside)), id)
+    };
+
+    // The primary receives only the second write of a node that then loses its storage.
+    let second = world.outside.history.writes.len() + 1;
+    world.isolate(&[writer], Cut::Gossip);
+    world.act(writer, Process::run_write);
+    world.run(20 * MS);
+    world.isolate(&[writer], Cut::Nothing);
+    world.act(writer, Process::run_write);
+    assert!(world.run_until(SECOND, |world| has_write(world, primary, second)));
+    assert!(!has_write(&world, primary, second - 1));
+    world.wipe(writer);
+
+    world.isolate(&[writer], Cut::Quorum);
+    world.start(writer);
+
+    assert!(world.run_until(10 * SECOND, |world| has_write(world, writer, second)), "{:?}", world.outside.violation);
+}
+
+#[test]
 fn the_end_of_a_run_restarts_a_process_that_was_shutting_down() {
     let mut world = World::new(Setup::calm(3), Dice::new(1));
     world.settle();

@@ -82,7 +82,7 @@ impl<S: Product> Engine<S> {
         entry: &Entry<'_>,
     ) -> Outcome {
         // Only keys need an order. A removed member is sent only its membership entry, and could never close a gap.
-        if self.violates_keyspace_order(dot) && LwwMap::<S>::parts_of(entry).is_some() {
+        if self.violates_keyspace_order(dot, reading.same_vector) && LwwMap::<S>::parts_of(entry).is_some() {
             reading.remaining_ms = None;
             reading.incoming.note_gap();
             self.stats.too_far_ahead += 1;

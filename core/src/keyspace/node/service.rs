@@ -214,7 +214,7 @@ pub trait ServiceApi<S: Application> {
     fn set_unconfirmed(&mut self, unconfirmed: Option<Unconfirmed>);
 
     /// While this is on, the keys of every row are accepted only in order, because any of them may be [`Unconfirmed`].
-    /// It must not stay on: keys from a converted log can lie behind a gap that never closes.
+    /// A sender that has the same gaps is exempt.
     fn order_all_rows(&mut self, is_on: bool);
 
     /// A wrapping count of the bytes that local writes take in the log. It advances while there are [`Unconfirmed`]
