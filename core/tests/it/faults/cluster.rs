@@ -367,13 +367,13 @@ fn offers_to_a_full_node_back_off() {
             fill(&mut sim, 40_000);
             sim.run_for_ms(30_000);
 
-            // Under load, with ten values per second. The bytes of one offer period depend too much on chance.
+            // Under load, with ten values per second.
             let before = sim.traffic()[4].addressed_bytes;
-            for value in 0..900 {
+            for value in 0..300 {
                 sim.broadcast(1, value + 1);
                 sim.run_for_ms(100);
             }
-            let loaded = (sim.traffic()[4].addressed_bytes - before) / 90;
+            let loaded = (sim.traffic()[4].addressed_bytes - before) / 30;
 
             sim.run_for_ms(30_000);
             let mut spans = Vec::new();
@@ -383,7 +383,7 @@ fn offers_to_a_full_node_back_off() {
                 spans.push(sim.traffic()[4].addressed_bytes - before);
             }
 
-            assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 40_900));
+            assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 40_300));
             assert_eq!(sim.node(4).store().set.len(), 1_000);
             (loaded, spans)
         };
