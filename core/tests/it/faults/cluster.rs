@@ -365,15 +365,17 @@ fn offers_to_a_full_node_back_off() {
             sim.switch_off(without);
             sim.replace(4, Limits { values: 1_000, dense_values: 1_000, ..large });
             fill(&mut sim, 40_000);
-            sim.run_for_ms(30_000);
+            // A peer backs off by one step per request, and the full node asks random peers. One of them may thus
+            // still send its first windows, which are the largest, after a minute.
+            sim.run_for_ms(300_000);
 
             // Under load, with ten values per second.
             let before = sim.traffic()[4].addressed_bytes;
-            for value in 0..300 {
+            for value in 0..900 {
                 sim.broadcast(1, value + 1);
                 sim.run_for_ms(100);
             }
-            let loaded = (sim.traffic()[4].addressed_bytes - before) / 30;
+            let loaded = (sim.traffic()[4].addressed_bytes - before) / 90;
 
             sim.run_for_ms(30_000);
             let mut spans = Vec::new();
@@ -383,7 +385,7 @@ fn offers_to_a_full_node_back_off() {
                 spans.push(sim.traffic()[4].addressed_bytes - before);
             }
 
-            assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 40_300));
+            assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 40_900));
             assert_eq!(sim.node(4).store().set.len(), 1_000);
             (loaded, spans)
         };
@@ -397,7 +399,8 @@ fn offers_to_a_full_node_back_off() {
         // The traffic does not grow. Minutes with more and fewer offers alternate, so each half has an even number.
         let [early, late] = [&with[..4], &with[4..]].map(|minutes| minutes.iter().sum::<u64>() / 4);
         assert!(late <= early + (20 << 10), "{strategy:?}: {with:?}");
-        assert!(loaded < 10_000 && old_loaded > 10 * loaded, "{strategy:?}: {loaded}, {old_loaded}");
+        // Under load, pushes add about 3,000 bytes a second. Offers that do not shrink or slow down exceed the bound.
+        assert!(loaded < 6_000 && old_loaded > 10 * loaded, "{strategy:?}: {loaded}, {old_loaded}");
         assert!(without.iter().all(|bytes| *bytes > 1_000_000), "{strategy:?}: {without:?}");
     }
 }
