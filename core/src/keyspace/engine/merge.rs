@@ -85,6 +85,10 @@ impl<S: Product> Engine<S> {
         if self.violates_keyspace_order(dot, reading.same_vector) && LwwMap::<S>::parts_of(entry).is_some() {
             reading.remaining_ms = None;
             reading.incoming.note_gap();
+            if reading.same_vector {
+                // The sender cannot close the gap. Without a refusal, each repair would be answered with another.
+                reading.incoming.refuse();
+            }
             self.stats.too_far_ahead += 1;
             return Outcome::TooFarAhead { news: false };
         }

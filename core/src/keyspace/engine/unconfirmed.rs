@@ -61,8 +61,8 @@ impl<S: Product> Engine<S> {
 
     /// Whether a change may be in the primary's row, and this node is missing an earlier one.
     ///
-    /// A sender with the `same_vector` has the gap too. It keeps the primary's row in order, so this is another one,
-    /// whose gap may never close.
+    /// A sender with the `same_vector` has the gap too. Unless its store is full, it keeps the primary's row in order,
+    /// so this is another one, whose gap may never close.
     #[inline(always)]
     pub(crate) fn violates_keyspace_order(&self, dot: Dot, same_vector: bool) -> bool {
         let is_ordered = self.keyspace.as_deref().is_some_and(|state| state.orders_all_rows && !same_vector)

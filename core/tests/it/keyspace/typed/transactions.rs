@@ -160,6 +160,32 @@ fn unconfirmed_changes_are_not_accepted_after_a_lost_message() {
 }
 
 #[test]
+fn unconfirmed_changes_behind_a_lasting_gap_cause_no_endless_repair() {
+    // Only `relay` sends a change without the lost one before it.
+    let mut sim = after_swap(Strategy::Relay, 1, 0);
+    leave_unconfirmed(&mut sim);
+    let has_second = |sim: &Sim, at| sim.member(at).keys(Now::monotonic_ms(0)).get(&key("second")).is_some();
+
+    // Node 1 keeps no order, as if its store were full. It receives only the second of two changes.
+    sim.with_member(1, |member, _| member.set_unconfirmed(None));
+    sim.run_for_ms(20);
+    sim.heal();
+    sim.send(0, "set second 1");
+    while !has_second(&sim, 1) {
+        sim.step(u64::MAX);
+    }
+    sim.crash(0);
+
+    sim.run_for_ms(60_000);
+    let before = sim.counts().sent;
+    sim.run_for_ms(120_000);
+    let sent = sim.counts().sent - before;
+
+    assert!(!has_second(&sim, 2));
+    assert!(sent < 1_200, "{sent}");
+}
+
+#[test]
 fn a_transaction_waits_whole_until_the_driver_has_memory_for_it() {
     // The transaction has 500,000 bytes, which is between the two limits.
     let mut sim = after_swap(Strategy::Relay, 50, 10_000);
