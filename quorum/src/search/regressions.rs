@@ -1,5 +1,7 @@
 //! Faults that the search finds only once in thousands of runs.
 
+use std::sync::Arc;
+
 use rumormill_core::ServiceApi as _;
 use rumormill_sim::Condition;
 
@@ -10,7 +12,17 @@ use super::outside::Milestone;
 use super::process::Process;
 use super::setup::{MS, NAMES, SECOND, Seat, Setup};
 use super::world::World;
+use crate::ballot::Voters;
 use crate::voter::Role;
+
+fn has_write(world: &World, seat: Seat, id: usize) -> bool {
+    let process = world.process(seat).unwrap();
+    has_marker(&process.member().keys(process.now(&world.outside)), id)
+}
+
+fn voters_at(world: &World, seat: Seat) -> Arc<Voters> {
+    Arc::clone(&world.process(seat).unwrap().voter.record.voters)
+}
 
 /// Writes each of the three registers that the assertions compare.
 fn write_registers(world: &mut World, primary: Seat) {
@@ -54,10 +66,6 @@ fn a_restarted_member_accepts_no_command_behind_a_gap_before_its_first_round() {
     world.settle();
     let primary = world.primaries()[0];
     let restarted = (primary + 1) % 3;
-    let has_command = |world: &World, id| {
-        let process = world.process(restarted).unwrap();
-        has_marker(&process.member().keys(process.now(&world.outside)), id)
-    };
 
     // The new process exchanges gossip with the primary, but receives no round.
     world.isolate(&[restarted], Cut::Everything);
@@ -73,9 +81,9 @@ fn a_restarted_member_accepts_no_command_behind_a_gap_before_its_first_round() {
     world.run(100 * MS);
     world.cut(&[restarted], &[primary], Cut::Quorum);
     world.act(primary, Process::run_command);
-    assert!(world.run_until(5 * SECOND, |world| has_command(world, first + 1)));
+    assert!(world.run_until(5 * SECOND, |world| has_write(world, restarted, first + 1)));
 
-    assert!(has_command(&world, first));
+    assert!(has_write(&world, restarted, first));
 }
 
 #[test]
@@ -84,10 +92,6 @@ fn a_member_without_a_round_accepts_a_write_behind_a_gap_that_never_closes() {
     world.settle();
     let primary = world.primaries()[0];
     let writer = (primary + 1) % 3;
-    let has_write = |world: &World, seat, id| {
-        let process = world.process(seat).unwrap();
-        has_marker(&process.member().keys(process.now(&world.outside)), id)
-    };
 
     // The primary receives only the second write of a node that then loses its storage.
     let second = world.outside.history.writes.len() + 1;
@@ -206,7 +210,6 @@ fn a_removal_dissolves_no_voters_that_the_removed_name_has_joined_since() {
     world.settle();
     let primary = world.primaries()[0];
     let (operator, removed) = ((primary + 1) % 3, (primary + 2) % 3);
-    let voters_at = |world: &World, seat| world.process(seat).unwrap().voter.record.voters.clone();
 
     world.remove(removed, operator);
     assert!(world.run_until(SECOND, |world| voters_at(world, operator).names().count() == 2));
@@ -224,31 +227,60 @@ fn a_removal_dissolves_no_voters_that_the_removed_name_has_joined_since() {
     assert!(has_become_voter);
 }
 
-#[test]
-fn a_removal_also_dissolves_the_later_voters_that_its_node_had_missed() {
+/// Five nodes, of which only the first returned seat runs. It has missed two elections, in which the others issued the
+/// same voters with a higher rank. The second returned seat has won the last one.
+fn after_missed_elections() -> (World, Seat, Seat) {
     let mut world = World::new(Setup::calm(5), Dice::new(1));
     world.settle();
     let operator = world.primaries()[0];
-    let [survivor, lost @ ..] = [1, 2, 3, 4].map(|step| (operator + step) % 5);
-    let voters_at = |world: &World, seat| world.process(seat).unwrap().voter.record.voters.clone();
 
-    // The others issue the same voters in a later term.
-    world.crash(operator);
-    assert!(world.run_until(20 * SECOND, |world| world.primaries().len() == 1));
-    world.run(SECOND);
-    let later = voters_at(&world, survivor);
-    for seat in lost.into_iter().chain([survivor]) {
+    for _ in 0..2 {
+        world.crash(world.primaries()[0]);
+        assert!(world.run_until(20 * SECOND, |world| world.primaries().len() == 1));
+        world.run(SECOND);
+    }
+    let last_primary = world.primaries()[0];
+    for seat in 0..5 {
         world.crash(seat);
     }
 
     world.start(operator);
-    for seat in lost {
+    world.outside.assertions.note_removed_quorum();
+    (world, operator, last_primary)
+}
+
+#[test]
+fn a_removal_also_dissolves_the_later_voters_that_its_node_had_missed() {
+    let (mut world, operator, survivor) = after_missed_elections();
+    for seat in (0..5).filter(|seat| ![operator, survivor].contains(seat)) {
         world.remove(seat, operator);
     }
-    world.outside.assertions.note_removed_quorum();
     assert!(world.run_until(SECOND, |world| !voters_at(world, operator).are_founded()));
-    assert!(voters_at(&world, operator) < later);
+    let dissolved = voters_at(&world, operator);
+
     world.start(survivor);
+    assert!(dissolved < voters_at(&world, survivor));
+
+    assert!(world.run_until(20 * SECOND, |world| world.primaries().len() == 1), "{:?}", world.outside.violation);
+}
+
+#[test]
+fn a_removal_also_dissolves_later_voters_that_return_after_new_ones_were_founded() {
+    let (mut world, operator, returning) = after_missed_elections();
+    // This node is believed to be lost, but keeps its directory.
+    world.act(operator, |process, outside| assert!(process.remove(returning, outside)));
+    for seat in (0..5).filter(|seat| ![operator, returning].contains(seat)) {
+        world.remove(seat, operator);
+    }
+    assert!(world.run_until(3 * SECOND, |world| world.primaries() == [operator]));
+    let founded = voters_at(&world, operator);
+
+    // The removed voters come back with it, and have to be dissolved once more.
+    world.outside.assertions.note_removed_quorum();
+    world.start(returning);
+    assert!(founded < voters_at(&world, returning));
+    let has_met = world.run_until(2 * SECOND, |world| voters_at(world, operator).family != founded.family);
+    assert!(has_met, "{:?}", world.outside.violation);
 
     assert!(world.run_until(20 * SECOND, |world| world.primaries().len() == 1), "{:?}", world.outside.violation);
 }

@@ -40,6 +40,8 @@ pub enum Advice {
 struct Removal {
     name: Arc<str>,
     storage: u64,
+    /// The family of the voters at that time.
+    family: u64,
     at: Instant,
 }
 
@@ -72,7 +74,8 @@ impl<R> Voter<R> {
     /// Call it when an operator removes a member at this node.
     pub fn note_removal(&mut self, name: &str, now: Instant) {
         if let Some(storage) = self.record.voters.storage_of(name) {
-            self.elector.electorate.latest_removal = Some(Removal { name: name.into(), storage, at: now });
+            let family = self.record.voters.family;
+            self.elector.electorate.latest_removal = Some(Removal { name: name.into(), storage, family, at: now });
         }
     }
 
@@ -98,12 +101,14 @@ impl<R> Voter<R> {
 
         let storage_of =
             |name: &str| if name == &**me { Some(self.saver.storage) } else { ballots.get(name)?.storage() };
-        // A removal ends with its voter, whose name can become a voter again before this node learns that it is a
-        // member. It outlasts a dissolution, because a peer may have the same voters with a higher rank.
+        // A removal ends when its family drops the voter, whose name can become a voter again before this node learns
+        // that it is a member. It outlasts other families, because a peer may bring its own back with a higher rank.
         let is_in_voters = |removal: &Removal| voters.storage_of(&removal.name) == Some(removal.storage);
         let removal = &mut self.elector.electorate.latest_removal;
-        removal.take_if(|it| now.since(it.at) >= REMOVAL_TIMEOUT || (voters.are_founded() && !is_in_voters(it)));
-        let has_removed_voter = removal.as_ref().is_some_and(|it| is_in_voters(it) && !members.contains(&it.name));
+        removal.take_if(|it| now.since(it.at) >= REMOVAL_TIMEOUT || (voters.family == it.family && !is_in_voters(it)));
+        let has_removed_voter = removal
+            .as_ref()
+            .is_some_and(|it| voters.family == it.family && is_in_voters(it) && !members.contains(&it.name));
         let is_quorum_lost = has_removed_voter && !voters.has_quorum(|name| members.contains(name), storage_of);
 
         // Each of two voters stores every acknowledged write, and the one that has left has no quorum without this one.
@@ -134,8 +139,6 @@ impl<R> Voter<R> {
         if voters.are_founded() && (is_quorum_lost || is_last_voter || is_abandoned) {
             let voters = Arc::new(Voters::dissolved(self.record.term));
             self.record.merge(&Record { voters, ..Record::default() });
-        }
-        if is_last_voter {
             // The next round would end the term too, but clients would be disconnected until the step after that.
             self.role.step_down();
         }
