@@ -6,6 +6,7 @@ use crate::engine::Engine;
 use crate::engine::receive::Reading;
 use crate::engine::send::MESSAGE_ENTRIES_MAX;
 use crate::gossip::DotRange;
+use crate::header::Refuses;
 #[cfg(feature = "alloc")]
 use crate::keyspace::map::PREFETCH_KEYS_MAX;
 use crate::replicated::{LwwMap, Outcome, Product};
@@ -85,8 +86,9 @@ impl<S: Product> Engine<S> {
         if self.violates_keyspace_order(dot, reading.same_vector) && LwwMap::<S>::parts_of(entry).is_some() {
             reading.remaining_ms = None;
             reading.incoming.note_gap();
-            if reading.same_vector {
-                // The sender cannot close the gap. Without a refusal, each repair would be answered with another.
+            // This sender cannot close the gap, so each repair is answered with another unless one node refuses. If
+            // both did, neither could be the relay.
+            if reading.same_vector && reading.message.header.refuses == Refuses::Nothing {
                 reading.incoming.refuse();
             }
             self.stats.too_far_ahead += 1;
