@@ -286,6 +286,37 @@ fn a_removal_also_dissolves_later_voters_that_return_after_new_ones_were_founded
 }
 
 #[test]
+fn a_removal_also_dissolves_the_voters_of_a_family_that_its_node_had_missed() {
+    let mut world = World::new(Setup::calm(5), Dice::new(1));
+    world.settle();
+    let [operator, survivor, lost @ ..] = [0, 1, 2, 3, 4];
+    let remove = |world: &mut World, seats: &[Seat], at| {
+        world.outside.assertions.note_removed_quorum();
+        for &seat in seats {
+            world.act(at, |process, outside| assert!(process.remove(seat, outside)));
+        }
+    };
+
+    // Two nodes found new voters, and the survivor joins them.
+    for seat in [operator, survivor, lost[0]] {
+        world.crash(seat);
+    }
+    remove(&mut world, &[operator, survivor, lost[0]], lost[1]);
+    assert!(world.run_until(20 * SECOND, |world| voters_at(world, lost[1]).names().count() == 2));
+    world.start(survivor);
+    assert!(world.run_until(20 * SECOND, |world| voters_at(world, survivor).old.len() == 3));
+    for seat in [survivor, lost[1], lost[2]] {
+        world.crash(seat);
+    }
+
+    world.start(operator);
+    remove(&mut world, &lost, operator);
+    world.start(survivor);
+
+    assert!(world.run_until(20 * SECOND, |world| world.primaries().len() == 1), "{:?}", world.outside.violation);
+}
+
+#[test]
 fn a_wiped_member_rejoins_although_the_data_exceeds_a_burst() {
     // In about a third of the runs, the relay reaches the entry of that member by itself.
     for seed in 0..4 {

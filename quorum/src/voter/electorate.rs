@@ -40,9 +40,20 @@ pub enum Advice {
 struct Removal {
     name: Arc<str>,
     storage: u64,
-    /// The family of the voters at that time.
-    family: u64,
+    /// The family of the latest voters that did not include this one.
+    absent_from: Option<u64>,
     at: Instant,
+}
+
+impl Removal {
+    /// Whether the current `voters` still include the removed one. If their family has been without it, the name has
+    /// joined again, which this node may not know yet. A peer can bring voters of another family at any time.
+    fn applies_to(&mut self, voters: &Voters) -> bool {
+        if voters.storage_of(&self.name) != Some(self.storage) {
+            self.absent_from = Some(voters.family);
+        }
+        self.absent_from != Some(voters.family)
+    }
 }
 
 /// See the [module](self).
@@ -74,8 +85,8 @@ impl<R> Voter<R> {
     /// Call it when an operator removes a member at this node.
     pub fn note_removal(&mut self, name: &str, now: Instant) {
         if let Some(storage) = self.record.voters.storage_of(name) {
-            let family = self.record.voters.family;
-            self.elector.electorate.latest_removal = Some(Removal { name: name.into(), storage, family, at: now });
+            let removal = Removal { name: name.into(), storage, absent_from: None, at: now };
+            self.elector.electorate.latest_removal = Some(removal);
         }
     }
 
@@ -101,14 +112,9 @@ impl<R> Voter<R> {
 
         let storage_of =
             |name: &str| if name == &**me { Some(self.saver.storage) } else { ballots.get(name)?.storage() };
-        // A removal ends when its family drops the voter, whose name can become a voter again before this node learns
-        // that it is a member. It outlasts other families, because a peer may bring its own back with a higher rank.
-        let is_in_voters = |removal: &Removal| voters.storage_of(&removal.name) == Some(removal.storage);
         let removal = &mut self.elector.electorate.latest_removal;
-        removal.take_if(|it| now.since(it.at) >= REMOVAL_TIMEOUT || (voters.family == it.family && !is_in_voters(it)));
-        let has_removed_voter = removal
-            .as_ref()
-            .is_some_and(|it| voters.family == it.family && is_in_voters(it) && !members.contains(&it.name));
+        removal.take_if(|removal| now.since(removal.at) >= REMOVAL_TIMEOUT);
+        let has_removed_voter = removal.as_mut().is_some_and(|it| it.applies_to(voters) && !members.contains(&it.name));
         let is_quorum_lost = has_removed_voter && !voters.has_quorum(|name| members.contains(name), storage_of);
 
         // Each of two voters stores every acknowledged write, and the one that has left has no quorum without this one.
