@@ -164,24 +164,33 @@ fn unconfirmed_changes_behind_a_lasting_gap_cause_no_endless_repair() {
     // Only `relay` sends a change without the lost one before it.
     let mut sim = after_swap(Strategy::Relay, 1, 0);
     leave_unconfirmed(&mut sim);
-    let has_second = |sim: &Sim, at| sim.member(at).keys(Now::monotonic_ms(0)).get(&key("second")).is_some();
+    let has_key = |sim: &Sim, at, name: &str| sim.member(at).keys(Now::monotonic_ms(0)).get(&key(name)).is_some();
 
-    // Node 1 keeps no order, as if its store were full. It receives only the second of two changes.
+    // Node 1 keeps no order, as if its store were full.
     sim.with_member(1, |member, _| member.set_unconfirmed(None));
-    sim.run_for_ms(20);
-    sim.heal();
-    sim.send(0, "set second 1");
-    while !has_second(&sim, 1) {
-        sim.step(u64::MAX);
-    }
+
+    // It receives only the second of two changes, and its request for the first is lost. That can take another attempt,
+    // because node 0 sometimes sends both together.
+    let second = (0..10).map(|attempt| format!("second{attempt}")).find(|second| {
+        sim.partition(&[0]);
+        sim.send(0, &format!("set first {second}"));
+        sim.run_for_ms(20);
+        sim.cuts_mut().remove(0, 1);
+        sim.send(0, &format!("set {second} 1"));
+        sim.run_for_ms(100);
+
+        let vector = |at| sim.member(at).replica().sum().vector;
+        has_key(&sim, 1, second) && vector(1) != vector(0)
+    });
     sim.crash(0);
+    sim.heal();
 
     sim.run_for_ms(60_000);
     let before = sim.counts().sent;
     sim.run_for_ms(120_000);
     let sent = sim.counts().sent - before;
 
-    assert!(!has_second(&sim, 2));
+    assert!(!has_key(&sim, 2, &second.unwrap()));
     assert!(sent < 1_200, "{sent}");
 }
 
