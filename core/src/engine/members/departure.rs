@@ -81,6 +81,8 @@ impl<S: Product> Engine<S> {
 
         self.departure.frontiers.clear();
         self.reject_local_changes();
+        // The first membership entries change the view, and the handover can need an agreement in it.
+        self.sync_membership(now);
         self.advance_departure(now);
         Ok(())
     }

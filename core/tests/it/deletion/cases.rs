@@ -165,3 +165,25 @@ fn a_leaving_node_hands_over_a_deletion_whose_tombstone_it_has_evicted() {
         assert_eq!(sim.node(PEER).members().count(), 1, "{strategy:?}");
     }
 }
+
+#[test]
+fn a_node_leaves_after_it_has_evicted_the_deletion_of_a_key_that_no_peer_has() {
+    const KEYS: i64 = 4;
+
+    for strategy in Strategy::ALL {
+        let mut sim = pair(strategy, Protocol::PlainMap, KEYS as usize);
+
+        // The peer has nothing to repair, so it sends no entries.
+        sim.partition(&[PEER]);
+        execute(&mut sim, put(KEYS));
+        execute(&mut sim, Operation::Delete { key: Value::Int(KEYS) });
+        for key in 0..KEYS {
+            execute(&mut sim, put(key));
+        }
+        sim.with(WRITER, rumormill_core::Member::leave).unwrap();
+        sim.heal();
+        sim.run_for_ms(120_000);
+
+        assert_eq!(sim.node(PEER).members().count(), 1, "{strategy:?}");
+    }
+}
