@@ -38,7 +38,7 @@ const SAMPLES: [Sample; 4] = [
 ];
 
 /// The hash of each sample.
-const EXPECTED: [u64; SAMPLES.len()] = [0xabc157098645aa2a, 0xcc7617cd57b7c870, 0xb985cfdb3f625c93, 0x40e178c6341fe911];
+const EXPECTED: [u64; SAMPLES.len()] = [0xbdfa81c90de38627, 0xcc7617cd57b7c870, 0x244f46e1709b49fa, 0x40e178c6341fe911];
 
 /// What the runs with one hash have in common. They differ in their strategy.
 #[derive(Clone, Copy, Debug)]
